@@ -11,16 +11,8 @@ use crate::logic::kv::op::Revision;
 #[rtype(result = "()")]
 pub(crate) struct Detach(pub(crate) BoxFuture<'static, ()>);
 
-/// To the monitor: read the revision of the store. All that wait share one read, because after the failure of another
-/// node its streams arrive at once. The channel closes if no replica answers.
+/// To the monitor: read the revision of the store, as a leader confirms it. All that wait share one read, because after
+/// the failure of another node its streams arrive at once. The channel closes if no leader answers.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct AskRevision(pub(crate) oneshot::Sender<Current>);
-
-/// The revision of the store at some moment after it was asked for.
-#[derive(Clone, Copy)]
-pub(crate) struct Current {
-    pub(crate) revision: Revision,
-    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
-    pub(crate) is_confirmed: bool,
-}
+pub(crate) struct AskRevision(pub(crate) oneshot::Sender<Revision>);

@@ -209,6 +209,11 @@ impl Node {
         let tracked = sizing.track(sources, clock.clone(), disk_watch.clone());
         let stored = Arc::default();
         let memory = || sizing.memory(&config, Arc::clone(&stored), Arc::clone(&resident));
+        let max_txn_ops = |shard| (shard, settings::limits_of_shard(&config, shard).max_txn_ops);
+        router
+            .context
+            .max_txn_ops
+            .get_or_init(|| (1..=config.cluster.shards).map(ShardId).map(max_txn_ops).collect());
         let shared = Arc::new(Shared {
             memory: router.context.memory.get_or_init(memory).clone(),
             resident,
@@ -331,7 +336,6 @@ impl Node {
         let _ = closed.await;
         // Wait for the pending writes of this thread. A later write could land in the new directory of a healing node.
         let _ = self.shared.disk_watch.ask(|| ()).await;
-        join_all(self.etcd_ports.iter().map(OpenPort::finish_writes)).await;
     }
 }
 
@@ -379,8 +383,6 @@ fn assemble(
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
         links = links.child(link(shared, &alarms, seed, other.id));
     }
-    let has_etcd_port = config.etcd_ports(shared.node).next().is_some();
-    let marks = has_etcd_port.then(|| etcd::SharedMarks::open(environment, files.clone())).transpose()?;
     let directory = files.directory();
     let map_thread = environment.background("cluster-map").map_err(no_thread)?;
     let scrub = scrub::child(environment, shared, files.clone(), map_thread.clone());
@@ -450,6 +452,7 @@ fn assemble(
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
     }
+    let has_etcd_port = config.etcd_ports(shared.node).next().is_some();
     let tls = if has_etcd_port { etcd::open_tls(&config.etcd)? } else { None };
     if let Some(recorder) =
         certificates::recorder(shared.router.clone(), environment.transport(), tls.clone())
@@ -464,7 +467,6 @@ fn assemble(
             tls.clone(),
             port,
             &shards,
-            marks.as_ref().expect("a node with a port has marks"),
             environment.random(),
         )?;
         root = root.child(etcd.unlimited_restarts());

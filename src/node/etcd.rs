@@ -1,7 +1,6 @@
 //! Assembles the ports for clients of etcd.
 
 mod clerks;
-mod marks;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +10,6 @@ use std::time::Duration;
 use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, TreeRef};
 
 use self::clerks::UserClerks;
-pub(super) use self::marks::SharedMarks;
 use super::assembly::server::server_name;
 use super::assembly::shard::Shard;
 use super::assembly::shared::Shared;
@@ -160,7 +158,6 @@ pub(super) fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failur
 pub(super) struct OpenPort {
     servers: Vec<TreeRef>,
     port: Arc<EtcdPort>,
-    gateway: Arc<Gateway>,
 }
 
 impl OpenPort {
@@ -171,12 +168,6 @@ impl OpenPort {
             drop(server.stop_child(LISTENER));
         }
         self.port.drain().await;
-        self.gateway.close().await;
-    }
-
-    /// Waits for the port's pending file writes. Call it after the port's actors have stopped.
-    pub(super) async fn finish_writes(&self) {
-        self.gateway.wait_for_marks().await;
     }
 }
 
@@ -187,7 +178,6 @@ pub(super) fn supervisor(
     tls: Option<Arc<PortTls>>,
     port: EtcdPortConfig,
     shards: &BTreeMap<ShardId, Arc<Shard>>,
-    marks: &SharedMarks,
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let config = &shared.config;
@@ -212,16 +202,13 @@ pub(super) fn supervisor(
     let shard = &shards[&keys.shard];
     let renewer = ActorSlot::<Renewer>::new("renewer");
     let metrics = shared.etcd_metrics.of_port(&label);
-    let marks = marks.of_port(keys.shard);
     let spec = GatewaySpec {
         shortcut: Shortcut::new(shared.router.clone(), &net),
         memory: shared.memory.clone(),
         monitor: monitor.port(),
         revisions: monitor.port(),
         peer: shard.peer.port(),
-        commits: shard.peer.port(),
         replica: shard.server.port(),
-        applied: shard.server.port(),
         watches: shard.watches.port(),
         freeze: shard.applier.port(),
         saves_etcd_format: config.etcd.snapshot_format == SnapshotFormat::Etcd,
@@ -247,7 +234,7 @@ pub(super) fn supervisor(
         log_writes: shared.timings.log_writes.clone(),
         memory_used: shared.sizing.resources.memory_used,
     };
-    let gateway = Gateway::new(seed, spec, marks);
+    let gateway = Gateway::new(seed, spec);
     let watchers = shared.memory.watchers.clone();
     // A stream with many watchers is refused before the small ones are.
     let measure = move || Some((watchers.used() as u64, watchers.limit_of_large_shares() as u64));
@@ -289,8 +276,7 @@ pub(super) fn supervisor(
             }
         }));
     }
-    let open =
-        OpenPort { servers: servers.iter().map(Tree::handle).collect(), port, gateway: gateway.clone() };
+    let open = OpenPort { servers: servers.iter().map(Tree::handle).collect(), port };
     let compactor = retention(&config.etcd).map(|retention| {
         let gateway = gateway.clone();
         Child::new("compactor", move |_| FutureActor::new(gateway.clone().compact_regularly(retention)))

@@ -5,7 +5,6 @@ mod volume;
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,8 +23,7 @@ use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::NewerMembers;
-use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::requests::mark::{Durability, Mark, Marks};
+use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
@@ -70,7 +68,7 @@ pub struct Machine {
     observer: ObserverHandle,
 }
 
-/// The files of the node besides its log and snapshots. Changes are durable immediately, apart from marks.
+/// The files of the node besides its log and snapshots. Changes are durable immediately.
 #[derive(Default)]
 pub struct SimFiles {
     map: Mutex<Option<Arc<ClusterMap>>>,
@@ -79,7 +77,6 @@ pub struct SimFiles {
     damaged_bytes: AtomicU64,
     distrust: Mutex<Option<Distrust>>,
     newer_members: Mutex<NewerMembers>,
-    marks: Mutex<Marks>,
 }
 
 impl SimFiles {
@@ -165,7 +162,6 @@ impl Machine {
         self.files.set_map(None);
         *self.files.distrust.lock() = None;
         self.files.newer_members.lock().clear();
-        self.files.marks.lock().clear();
         self.is_rolled_back.set(false);
         *self.files.catalog.lock() = Catalog::default();
     }
@@ -173,7 +169,6 @@ impl Machine {
     /// Handles a power failure: any part of the unsynced data may be lost.
     pub fn power_failed(&self) {
         self.disks().into_iter().for_each(SimDisk::power_loss);
-        self.files.marks.lock().retain(|_, (_, durability)| *durability == Durability::Durable);
     }
 }
 
@@ -303,17 +298,6 @@ impl NodeFiles for SimFiles {
         let may_block = IS_BACKGROUND.get() || newer_members.is_empty();
         assert!(may_block, "a real disk would block the replicas and the network here");
         self.newer_members.lock().clone_from(newer_members);
-        Ok(())
-    }
-
-    fn take_marks(&self) -> io::Result<BTreeMap<ShardId, Mark>> {
-        let marks = std::mem::take(&mut *self.marks.lock());
-        Ok(marks.into_iter().map(|(shard, (mark, _))| (shard, mark)).collect())
-    }
-
-    fn write_marks(&self, marks: &Marks, _: Durability) -> io::Result<()> {
-        assert!(IS_BACKGROUND.get(), "a real disk would block the calls of the port here");
-        self.marks.lock().clone_from(marks);
         Ok(())
     }
 

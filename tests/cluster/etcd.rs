@@ -1,7 +1,7 @@
 //! Tests of the port for clients of etcd. `tests/interop` compares its answers with those of a real etcd.
 
 mod bounds;
-mod client;
+pub mod client;
 mod compaction;
 mod connections;
 mod export;
@@ -265,8 +265,8 @@ async fn clients_of_another_node_do_not_notice_the_death_of_the_leader() {
     let writers = join_all((0..WRITERS).map(async |_| {
         for _ in 0..PUTS {
             let revision = number(&etcd.call("kv/put", put("k", "")).await["header"]["revision"]);
-            let local = etcd.call("kv/range", with(range("k", ""), json!({"serializable": true}))).await;
-            assert!(number(&local["kvs"][0]["mod_revision"]) >= revision, "a client reads its own writes");
+            let local = etcd.serializable("k", false).await.expect("it is read");
+            assert!(local.mod_revision >= revision, "a client reads its own writes");
         }
     }));
     let watcher = async {

@@ -1,7 +1,7 @@
 """Patroni with `failsafe_mode`, whose member of the store falls behind. Then come a switchover and an outage.
 
-Patroni reads with `serializable`, and trusts every answer that has the newest term. If the member returned to its old
-replica during the outage, Patroni would find the leader key of the former primary there.
+Patroni reads with `serializable`, and trusts every answer that has the newest term. If the member served its old
+replica, Patroni would find the leader key of the former primary there.
 """
 
 import contextlib

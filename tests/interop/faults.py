@@ -19,7 +19,7 @@ MEMBERS = range(3)
 DISK_BYTES = 512 << 20
 
 # README.md describes them.
-FAULTS = ("inward", "outward", "cut", "full-disk")
+FAULTS = ("inward", "outward", "cut", "isolated", "full-disk")
 
 
 class FaultyMembers(EtcdMembers):
@@ -140,6 +140,9 @@ class FaultyMembers(EtcdMembers):
                 firewall.add_rules([inward[victim]], "drop")
             case "outward":
                 firewall.add_rules([outward[victim]], "drop")
+            case "isolated":
+                to_peers = [f"{outward[victim]} {inward[member]}" for member in self.healthy()]
+                firewall.add_rules([inward[victim], *to_peers], "drop")
             case "cut":
                 both_ways = [f"{outward[victim]} {inward[partner]}", f"{outward[partner]} {inward[victim]}"]
                 firewall.add_rules(both_ways, "drop")

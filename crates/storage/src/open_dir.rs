@@ -63,11 +63,6 @@ impl OpenDir {
         self.sync()
     }
 
-    /// Creates a private file. A crash of the machine may lose any part of it.
-    pub fn create_unsynced(&self, name: &str, text: &str) -> io::Result<()> {
-        self.create(name)?.write_all(text.as_bytes())
-    }
-
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         Ok(rustix::fs::unlinkat(&self.file, name, AtFlags::empty())?)
     }

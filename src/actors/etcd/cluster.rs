@@ -47,7 +47,7 @@ impl CallContext<'_> {
         // The replica may receive heartbeats from a leader that this node cannot reach.
         shard.leader.take_if(|_| self.gateway.monitored.is_leaderless());
         if shard.oldest_revision > 0 {
-            self.gateway.returned.note(shard.revision).await;
+            self.gateway.returned.note(shard.revision);
         }
         self.verify()?;
         let catalog = self.gateway.spec.router.catalog();

@@ -51,7 +51,6 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::MonitorState;
 use self::restores::Restores;
-pub(crate) use self::returned::MarkFile;
 use self::returned::Returned;
 use self::term::{ReportedTerm, has_lasting_revision};
 use crate::actors::shard::watching::WatchMessage;
@@ -73,8 +72,7 @@ use crate::messages::call::{Action, Outcome};
 use crate::messages::clerk::{Asker, Invoke, InvokeAs, Renew};
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::monitor::{AskRevision, Detach};
-use crate::messages::reads::LeaderCommitted;
-use crate::messages::shard::{AskApplied, FollowLeader, Freeze, ObservePeer};
+use crate::messages::shard::{FollowLeader, Freeze, ObservePeer};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
 use crate::net::server::admission::{Refusal, is_of_archive};
 use crate::net::server::budget::Memory;
@@ -128,9 +126,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) renewer: Port<Renew>,
     /// The Raft peer, the KV server and the watch server of the replica on this node, if there is one.
     pub(crate) peer: Port<ObservePeer>,
-    pub(crate) commits: Port<LeaderCommitted>,
     pub(crate) replica: Port<FollowLeader>,
-    pub(crate) applied: Port<AskApplied>,
     pub(crate) watches: Port<WatchMessage>,
     /// The applier of that replica, for snapshots in etcd's format, and whether the `Snapshot` call uses that format.
     pub(crate) freeze: Port<Freeze>,
@@ -162,7 +158,7 @@ pub(crate) struct Gateway {
     restores: Restores,
     term: ReportedTerm,
     clean_ups: Unfinished,
-    returned: Arc<Returned>,
+    returned: Returned,
     /// The random generator for lease IDs.
     random: parking_lot::Mutex<fastrand::Rng>,
 }
@@ -179,15 +175,15 @@ struct CallContext<'a> {
 }
 
 impl Gateway {
-    pub(crate) fn new(seed: u64, spec: GatewaySpec, marks: MarkFile) -> Arc<Gateway> {
+    pub(crate) fn new(seed: u64, spec: GatewaySpec) -> Arc<Gateway> {
         Arc::new(Gateway {
             spec,
             monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
-            term: ReportedTerm::new(marks.found.map_or(0, |mark| mark.term)),
+            term: ReportedTerm::default(),
             clean_ups: Unfinished::default(),
-            returned: Returned::new(marks),
+            returned: Returned::default(),
             random: fastrand::Rng::with_seed(seed).into(),
         })
     }
@@ -577,10 +573,10 @@ impl<'a> CallContext<'a> {
             return Ok(reply);
         }
         if needs_leader {
-            gateway.returned.confirm(reply.revision).await;
+            gateway.returned.confirm(reply.revision);
             // A node that uses no replica hears of no election, so only the status tells it the term.
             let number = status.map_or(0, |status| status.numbered_term.number);
-            gateway.note_term(led_term.max(number), reply.revision).await;
+            gateway.note_term(led_term.max(number), reply.revision);
             if gateway.lacks_term_number() {
                 Box::pin(gateway.await_term_number()).await;
             }
@@ -591,7 +587,7 @@ impl<'a> CallContext<'a> {
 
     /// Records the revision of a reply before a client gets it.
     async fn note_revision(self, revision: Revision) {
-        self.gateway.returned.note(revision).await;
+        self.gateway.returned.note(revision);
         if self.gateway.restores.is_due(revision) {
             Box::pin(self.gateway.check_restores(revision)).await;
         }

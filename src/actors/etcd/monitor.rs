@@ -20,10 +20,10 @@ use super::contact::{Contact, TICK};
 use super::source::Source;
 use super::{Gateway, REQUEST_TIMEOUT};
 use crate::actors::common::ticks::every;
+use crate::logic::kv::op::Revision;
 use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::lag::LagState;
-use crate::messages::monitor::{AskRevision, Current, Detach};
-use crate::messages::reads::LeaderCommitted;
+use crate::messages::monitor::{AskRevision, Detach};
 use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
 
 /// The minimum number of ticks between probes. Probes may overlap, because a late answer still proves that the leader
@@ -38,8 +38,11 @@ const MOVE_DELAY: Duration = Duration::from_millis(250);
 /// Without a majority, a leader steps down within two election timeouts, and its followers forget it within three more.
 const TIMEOUTS_TO_FORGET: u32 = 5;
 
-/// How long new watchers wait for the leader before they start at the revision of this node.
+/// How long a probe waits for the revision, after the leader has answered it.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after a read of the revision has failed. The watch streams ask again at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// What the monitor has found. Every call reads it.
 #[derive(Default)]
@@ -93,20 +96,13 @@ impl Gateway {
         true
     }
 
-    /// Returns the current revision for new watchers. Without a leader, returns the local revision as unconfirmed, or
-    /// `None` if there is none or the port does not know what it has returned before.
-    async fn current(self: Arc<Self>) -> Option<Current> {
-        if !self.monitored.is_leaderless()
-            && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.own().revision()).await
-        {
-            return Some(Current { revision, is_confirmed: true });
+    /// Returns the current revision for new watchers, or `None` if no leader confirms it.
+    async fn current(self: Arc<Self>) -> Option<Revision> {
+        let revision = self.own().revision().await.ok();
+        if revision.is_none() {
+            sleep(RETRY_PAUSE).await;
         }
-        let Some((revision, least)) = self.own().local_revision().await.zip(self.returned.least()) else {
-            // Pause, because the watch streams ask again at once.
-            sleep(LEADER_TIMEOUT).await;
-            return None;
-        };
-        Some(Current { revision: revision.max(least), is_confirmed: false })
+        revision
     }
 }
 
@@ -121,7 +117,7 @@ pub(crate) struct Monitor {
     numbering: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The callers that wait for the next read of the revision. A read in progress may have begun too early for them.
-    asking: Vec<oneshot::Sender<Current>>,
+    asking: Vec<oneshot::Sender<Revision>>,
     /// The number of callers whose read is in progress.
     reading: usize,
     /// Whether a timer will stop the outdated clerks.
@@ -192,8 +188,7 @@ impl Monitor {
         let Leadership { leads, leader, .. } = self.view.leadership;
         let hears_leader = !leads && leader.is_some();
         if hears_leader && monitored.contact.is_lost_for(TIMEOUTS_TO_FORGET * spec.election_timeout) {
-            let returned = returned.clone();
-            ctx.spawn(async move { returned.require_leader().await }.into_actor(self));
+            returned.require_leader();
         }
         self.ticks += 1;
         let is_fine = self.view.lag_state == LagState::Current && returned.is_confirmed();
@@ -204,10 +199,6 @@ impl Monitor {
 
     fn probe(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
-        // The port is stopping, and learning a newer revision would delete its final mark; see `returned`.
-        if gateway.returned.is_closed() {
-            return;
-        }
         // After an outage, do not switch yet: give the replica until the next probe to find the leader, too.
         let may_move = !gateway.monitored.is_leaderless();
         let probe = async move { gateway.probe_leader().await }.into_actor(self);
@@ -253,10 +244,6 @@ impl Monitor {
         let (sender, views) = unbounded_channel();
         self.note_view(ReplicaView::default(), ctx);
         if self.gateway.spec.replica.tell(FollowLeader(sender)).is_ok() {
-            if let Some(applied) = self.gateway.returned.applied() {
-                // If the Raft peer has ended, this is repeated after its restart.
-                let _ = self.gateway.spec.commits.tell(LeaderCommitted(applied));
-            }
             return self.receive_view(views, ctx);
         }
         let replica = self.gateway.spec.replica.clone();
@@ -274,7 +261,7 @@ impl Monitor {
     }
 
     fn read_term_number(&mut self, ctx: &mut Context<Self>) {
-        if self.gateway.lacks_term_number() && !self.gateway.returned.is_closed() {
+        if self.gateway.lacks_term_number() {
             let read = ctx.spawn(self.gateway.clone().read_term_number().into_actor(self));
             if let Some(earlier) = self.numbering.replace(read) {
                 ctx.cancel_future(earlier);
@@ -320,7 +307,6 @@ impl Actor for Monitor {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         every(ctx, TICK, Self::tick);
-        ctx.spawn(self.gateway.clone().keep_marking().into_actor(self));
         self.follow_replica(ctx);
         self.follow_users(ctx);
         ctx.spawn(RunDetached);

@@ -53,7 +53,7 @@ impl Gateway {
                         .last
                         .store(if status.backup == 0 { 0 } else { status.attempt }, Ordering::Relaxed);
                     self.restores.checked.fetch_max(revision, Ordering::Release);
-                    self.note_status(revision, &status).await;
+                    self.note_status(revision, &status);
                     return;
                 }
             }

@@ -37,10 +37,6 @@ pub(super) struct ReportedTerm {
 }
 
 impl ReportedTerm {
-    pub(super) fn new(number: u64) -> ReportedTerm {
-        ReportedTerm { number: number.into(), ..ReportedTerm::default() }
-    }
-
     pub(super) fn since(&self) -> Revision {
         self.since.load(Ordering::SeqCst)
     }
@@ -65,20 +61,18 @@ impl Gateway {
 
     /// Records a term that had begun when the store was at `revision`. Below the `TERM_NUMBERS` feature level, terms
     /// have no numbers, and members of all versions report Raft's term.
-    pub(super) async fn note_term(&self, term: u64, revision: Revision) {
+    pub(super) fn note_term(&self, term: u64, revision: Revision) {
         if term > self.reported_term() {
             self.term.since.fetch_max(revision, Ordering::SeqCst);
             self.term.number.fetch_max(term, Ordering::SeqCst);
-            // The mark contains the term, so it is outdated.
-            Box::pin(self.returned.unmark()).await;
         }
     }
 
     /// Records the revision and the term number from the status of a replica, which may be behind.
-    pub(super) async fn note_status(&self, revision: Revision, status: &LoadStatus) {
+    pub(super) fn note_status(&self, revision: Revision, status: &LoadStatus) {
         if has_lasting_revision(status) {
-            self.returned.note(revision).await;
-            self.note_term(status.numbered_term.number, revision).await;
+            self.returned.note(revision);
+            self.note_term(status.numbered_term.number, revision);
         }
     }
 
@@ -109,7 +103,7 @@ impl Gateway {
         loop {
             let answer = self.own().call(self.linearizable(Op::LoadStatus)).await;
             if let Ok(Answer::Kv(Reply { revision, result: OpResult::LoadStatus(status) })) = answer {
-                self.note_status(revision, &status).await;
+                self.note_status(revision, &status);
                 if status.numbered_term.term >= wanted {
                     return self.term.settle(status.numbered_term.term);
                 }

@@ -24,7 +24,7 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
-use crate::messages::monitor::{AskRevision, Current};
+use crate::messages::monitor::AskRevision;
 use crate::net::etcd::{Requests, Responses, Taken};
 use crate::net::server::budget::Share;
 use crate::net::server::clients::{Hold, Holding};
@@ -47,6 +47,9 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a resumed watcher waits for the revision of the replica. A store that is being restored does not answer.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a progress request waits for a leader, and so holds up the later requests of its stream.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
 struct Stream<'a> {
     client: CallContext<'a>,
     subscriber: Subscriber,
@@ -58,6 +61,14 @@ struct Stream<'a> {
     heads: Heads,
     /// The last request to the watch server for progress, until it is answered.
     asked: Option<(Revision, u64)>,
+}
+
+/// The revision with which a batch of requests is handled.
+#[derive(Clone, Copy)]
+struct Current {
+    revision: Revision,
+    /// Whether the leader has confirmed it since the requests arrived. Otherwise it is only what this node knows.
+    is_confirmed: bool,
 }
 
 /// The event that wakes the loop of a stream.
@@ -165,13 +176,23 @@ impl CallContext<'_> {
 
     async fn with_current(self, batch: Vec<WatchRequest>) -> Turn {
         let actions = || batch.iter().filter_map(|request| request.request.as_ref());
-        let current = if actions().any(needs_confirmed_revision) {
-            self.current().await
-        } else if actions().any(|action| matches!(action, WatchAction::Create(_))) {
-            Current { revision: self.known_revision().await, is_confirmed: false }
+        let confirmed = if actions().any(starts_now) {
+            Some(self.confirmed_revision().await)
+        } else if actions().any(|action| matches!(action, WatchAction::Progress(_)))
+            && !self.gateway.monitored.is_leaderless()
+        {
+            timeout(PROGRESS_TIMEOUT, self.confirmed_revision()).await.ok()
         } else {
-            Current { revision: 0, is_confirmed: false }
+            None
         };
+        let revision = match confirmed {
+            Some(revision) => revision,
+            None if actions().any(|action| matches!(action, WatchAction::Create(_))) => {
+                self.known_revision().await
+            }
+            None => 0,
+        };
+        let current = Current { revision, is_confirmed: confirmed.is_some() };
         Turn::Current(batch, current)
     }
 
@@ -184,12 +205,13 @@ impl CallContext<'_> {
         self.gateway.returned.newest()
     }
 
-    async fn current(self) -> Current {
+    /// Waits until a leader confirms the current revision, however long that takes.
+    async fn confirmed_revision(self) -> Revision {
         let monitor = &self.gateway.spec.revisions;
         loop {
             monitor.up().await;
             let (reply, current) = oneshot::channel();
-            // If no replica answers, or the monitor restarts, the channel closes.
+            // If no leader answers, or the monitor restarts, the channel closes.
             let _ = monitor.tell(AskRevision(reply));
             if let Ok(current) = current.await {
                 return current;
@@ -198,15 +220,11 @@ impl CallContext<'_> {
     }
 }
 
-/// Whether a request needs a revision that the leader has confirmed. A watcher with a start revision does not, because
-/// it uses the current revision only in a header. That matters because Go's client resumes its watchers one at a time,
-/// so their round trips to the leader would add up.
-fn needs_confirmed_revision(action: &WatchAction) -> bool {
-    match action {
-        WatchAction::Create(create) => create.start_revision == 0,
-        WatchAction::Progress(_) => true,
-        WatchAction::Cancel(_) => false,
-    }
+/// Whether a request creates a watcher without a start revision. It must wait for a leader: at the revision of the
+/// replica, it could get changes from before its call. A watcher with a start revision uses the current one only in a
+/// header, and asks no leader. Go's client resumes its watchers one at a time, so their round trips would add up.
+fn starts_now(action: &WatchAction) -> bool {
+    matches!(action, WatchAction::Create(create) if create.start_revision == 0)
 }
 
 /// Returns `first`, together with the further requests that have already arrived.
@@ -357,7 +375,7 @@ impl Stream<'_> {
 
     async fn receive(&mut self, delivery: Delivery) -> Result<(), Status> {
         if let Some(revision) = delivery.revision() {
-            self.client.gateway.returned.note(revision).await;
+            self.client.gateway.returned.note(revision);
         }
         match delivery {
             Delivery::Events { number, page, upto, unread: _unread } => {

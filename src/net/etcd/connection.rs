@@ -57,7 +57,9 @@ const LINGER: Duration = Duration::from_secs(5);
 const TOKEN: HeaderName = HeaderName::from_static("token");
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-const HAS_LEADER_IN_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+
+/// In a JSON call, a header with this prefix stands for the header without it.
+const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// The settings and dependencies of a port.
 pub(crate) struct PortSpec {
@@ -375,12 +377,20 @@ impl Connection {
             return Err(Status::fixed(Code::PermissionDenied, "web pages may not use this port"));
         }
         // A call has so few headers that comparing their names is quicker than hashing one.
-        let header =
-            |name: HeaderName| head.headers.iter().find(|(found, _)| **found == name)?.1.to_str().ok();
+        let header = |name: HeaderName| {
+            let find = |prefix| {
+                head.headers
+                    .iter()
+                    .find(|(found, _)| found.as_str().strip_prefix(prefix) == Some(name.as_str()))
+            };
+            // A proxy may use the plain `Authorization` for itself.
+            let metadata = if is_json { find(METADATA_PREFIX) } else { None };
+            metadata.or_else(|| find(""))?.1.to_str().ok()
+        };
         let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
         let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
         let credentials = Credentials { token, common_name: self.common_name.clone(), is_json };
-        let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
+        let needs_leader = header(HAS_LEADER) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests = Requests::new(body, method, is_json, spec)
             .inspect_err(|status| self.usage.last_account().refuse(method.name(), &[], &status.message))?;

@@ -3,7 +3,6 @@
 //! [`OperatingSystem`] is the real one. The simulation provides another one, in which a seed determines everything.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -22,8 +21,7 @@ use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::NewerMembers;
-use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::requests::mark::{Durability, Mark, Marks};
+use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::{Config, WARNED_VARIABLE, settings};
 use crate::node::exit::{Failure, INTERNAL};
@@ -170,18 +168,6 @@ pub trait NodeFiles: Send + Sync {
     #[doc(hidden)]
     fn write_newer_members(&self, _meetings: &NewerMembers) -> Result<(), Failure> {
         Ok(())
-    }
-
-    /// Returns the marks of the etcd ports that are still valid, and deletes them durably.
-    #[doc(hidden)]
-    fn take_marks(&self) -> io::Result<BTreeMap<ShardId, Mark>> {
-        self.directory().map_or(Ok(BTreeMap::new()), |dir| super::identity::take_marks(&dir))
-    }
-
-    /// Replaces the marks of the etcd ports. May block.
-    #[doc(hidden)]
-    fn write_marks(&self, marks: &Marks, change: Durability) -> io::Result<()> {
-        self.directory().map_or(Ok(()), |dir| super::identity::write_marks(&dir, marks, change))
     }
 
     /// Reads why the node must not use its data, if it has recorded that.

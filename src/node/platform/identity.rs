@@ -9,7 +9,6 @@
 //! log is missing, the node itself notices ([`RealFiles`]).
 
 mod files;
-mod marks;
 mod modes;
 mod renewal;
 
@@ -32,8 +31,6 @@ use crate::storage::{create_durably, private_file, replace_file, temporary_name}
 pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE};
-use self::marks::MARKS_FILE;
-pub(super) use self::marks::{take_marks, write_marks};
 pub(super) use self::modes::make_private;
 pub(crate) use self::renewal::{DistrustedDir, Owner, SET_ASIDE, damaged_bytes, delete_damaged};
 
@@ -51,8 +48,11 @@ const REMOVED_FILE: &str = "removed";
 const OUTDATED_FILE: &str = "outdated";
 /// Holds the store id while the node has no node id yet.
 const JOINING_FILE: &str = "joining";
+/// A file in which 0.8.0 notes the newest revision that its etcd port has returned. It is deleted at each start: after
+/// a way back, 0.8.0 would trust the outdated revision, and could serve older data than before.
+const RETURNED_FILE: &str = "returned";
 /// Files that exist only in the data directory of a node, besides the identity file, which is written first.
-const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE, MARKS_FILE, "log", "snapshots"];
+const NODE_FILES: [&str; 5] = [LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE, "log", "snapshots"];
 
 /// The name of the data directory's setting in error messages. `quorate etcd` uses a different name.
 pub(crate) const DATA_SETTING: &str = "data_dir (or --data)";
@@ -149,6 +149,11 @@ impl DataDir {
         }
         let store = parse_store(&file, &identity.store)?;
         let data = Self { path: path.into(), files, store, _lock: lock };
+        let returned = path.join(RETURNED_FILE);
+        if returned.try_exists().map_err(io_error("look for", &returned))? {
+            let deleted = fs::remove_file(&returned).and_then(|()| File::open(path)?.sync_all());
+            deleted.map_err(io_error("delete", &returned))?;
+        }
         let removed = path.join(REMOVED_FILE);
         if removed.try_exists().map_err(io_error("look for", &removed))? {
             // A crash may have interrupted the deletion.

@@ -15,6 +15,8 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use quorate_etcd::logic::proto;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
@@ -144,6 +146,32 @@ impl Etcd {
         let created = lines.next().await.expect("a response");
         assert!(created["created"] == true && created["canceled"].is_null(), "{created}");
         lines
+    }
+
+    /// Reads a key with a serializable range, which only gRPC has. With `in_txn`, the range is in a transaction.
+    /// Returns the record, or the message of the error.
+    pub async fn serializable(&self, key: &str, in_txn: bool) -> Result<proto::KeyValue, String> {
+        let range =
+            proto::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };
+        let call = async |method: &str, request: Vec<u8>| {
+            let response = self.grpc(&format!("/etcdserverpb.KV/{method}"), frame(&request)).await;
+            response.map(|framed| framed.slice(5..)).map_err(|(_, message)| message)
+        };
+        let mut response = if in_txn {
+            let txn = proto::TxnRequest {
+                success: vec![proto::Operation::Range(range).into()],
+                ..Default::default()
+            };
+            let mut txn =
+                proto::TxnResponse::decode(call("Txn", txn.encode_to_vec()).await?).expect("a response");
+            let Some(proto::Outcome::Range(range)) = txn.responses.remove(0).response else {
+                panic!("a range")
+            };
+            range
+        } else {
+            proto::RangeResponse::decode(call("Range", range.encode_to_vec()).await?).expect("a response")
+        };
+        Ok(response.kvs.remove(0))
     }
 
     /// Makes a call in gRPC with these bytes. Returns those of the response, or the code and the message.

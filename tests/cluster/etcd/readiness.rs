@@ -3,7 +3,7 @@
 use common::wait::wait_until;
 use serde_json::json;
 
-use super::client::{Etcd, frame, number, put, range, text, with};
+use super::client::{Etcd, frame, number, put, range, text};
 use super::members::{Member, add, id_of, list};
 use super::monitoring::metrics;
 use super::tools::get;
@@ -84,24 +84,28 @@ async fn a_member_without_a_copy_is_neither_ready_nor_a_voter() {
 }
 
 #[tokio::test]
-async fn a_member_that_restarts_without_a_majority_serves_serializable_reads() {
+async fn a_member_that_restarts_without_a_majority_is_alive_but_serves_no_read() {
     let [mut one, mut two] = ["one", "two"].map(Member::new);
     one.start(&[&two], "new");
     two.start(&[&one], "new");
-    // The log does not say that its last entry is committed.
-    let written = two.etcd().await.call("kv/put", put("key", "value")).await;
-    let marked = format!("\"revision\":{},", number(&written["header"]["revision"]));
-    let path = two.data().join("quorate/returned");
-    wait_until("the member has marked the revision", async || {
-        std::fs::read_to_string(&path).is_ok_and(|marks| marks.contains(&marked))
-    })
-    .await;
+    two.etcd().await.call("kv/put", put("key", "value")).await;
     one.kill();
     two.kill();
+    // After a way back, 0.8.0 must not find the file in which it has noted a revision.
+    let returned = two.data().join("quorate/returned");
+    std::fs::write(&returned, "[]").expect("it is written");
     two.start(&[&one], "new");
-    let read = with(range("key", ""), json!({"serializable": true}));
-    let read = Etcd::connect(two.client_address()).await.call("kv/range", read).await;
-    assert_eq!(text(&read["kvs"][0]["value"]), "value");
+    let etcd = Etcd::connect(two.client_address()).await;
+    let error = etcd.serializable("key", false).await.expect_err("no leader has answered");
+    assert!(error.contains("reaches no leader"), "{error}");
+    for path in ["/livez", "/health?serializable=true"] {
+        assert_eq!(get(two.client_address(), path).await.0, 200, "{path}");
+    }
+    assert!(!returned.exists());
+
+    one.start(&[&two], "new");
+    wait_until("a read", async || etcd.serializable("key", false).await.is_ok_and(|it| it.value == "value"))
+        .await;
 }
 
 #[tokio::test]
@@ -127,8 +131,7 @@ async fn a_voter_that_the_leader_cannot_reach_uses_up_the_margin_but_reads_its_o
     let mut watch = led.watch(range("key", "")).await;
     let revision = number(&led.call("kv/put", put("key", "new")).await["header"]["revision"]);
     assert_eq!(text(&watch.events(1).await[0]["kv"]["value"]), "new");
-    let read = third.call("kv/range", with(range("key", ""), json!({"serializable": true}))).await;
-    assert_eq!(text(&read["kvs"][0]["value"]), "new");
+    assert_eq!(third.serializable("key", false).await.expect("it is read").value, "new");
     // Without a leader, a restarted replica does not learn which entries of its log are committed.
     match third.try_call("maintenance/hashkv", json!({})).await {
         Ok(hash) => assert!(number(&hash["hash_revision"]) < revision, "{hash}"),

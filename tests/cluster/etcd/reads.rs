@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate::logic::kv::op::Op;
 use serde_json::{Value, json};
 
-use super::client::{Etcd, b64, number, put, range, text, with};
+use super::client::{Etcd, b64, number, put, range, with};
 use super::{Port, single_node};
 
 /// Returns the bytes of a snapshot, after checking what each response says about the rest.
@@ -38,13 +38,12 @@ async fn the_last_node_serves_what_its_replica_has() {
     let leader = cluster.leader(&cluster.client().await).await;
     let survivor = cluster.nodes().find(|node| *node != leader).expect("a follower");
     let etcd = Etcd::connect(&port.of(survivor.0)).await;
-    let serializable = || with(range("k", "l"), json!({"serializable": true}));
     etcd.call("lease/grant", json!({"ID": 7, "TTL": 1000})).await;
     for round in 0..20 {
         let value = format!("value {round}");
         etcd.call("kv/put", put("key", &value)).await;
-        let read = etcd.call("kv/range", serializable()).await;
-        assert_eq!(text(&read["kvs"][0]["value"]), value, "a client reads its own writes");
+        let read = etcd.serializable("key", false).await.expect("it is read");
+        assert_eq!(read.value, value, "a client reads its own writes");
     }
     let last = etcd.call("kv/put", put("last", "")).await;
     // The answer can arrive before the replica learns that the write is committed.
@@ -56,15 +55,20 @@ async fn the_last_node_serves_what_its_replica_has() {
         cluster.kill_node(node);
     }
 
-    let (read, txn, hash, leases, saved) = tokio::join!(
-        etcd.call("kv/range", serializable()),
-        etcd.call("kv/txn", json!({"success": [{"request_range": serializable()}]})),
+    let in_json = with(range("key", ""), json!({"serializable": true}));
+    let (read, txn, json_read, json_txn, hash, leases, saved) = tokio::join!(
+        etcd.serializable("key", false),
+        etcd.serializable("key", true),
+        etcd.try_call("kv/range", &in_json),
+        etcd.try_call("kv/txn", json!({"success": [{"request_range": in_json}]})),
         etcd.call("maintenance/hashkv", json!({})),
         etcd.call("lease/leases", json!({})),
         snapshot(&etcd),
     );
-    assert_eq!(text(&read["kvs"][0]["value"]), "value 19");
-    assert_eq!(txn["responses"][0]["response_range"]["kvs"], read["kvs"]);
+    assert_eq!(read.as_ref().expect("it is read").value, "value 19");
+    assert_eq!(txn, read);
+    // Patroni sets the flag in JSON, and must not get old data.
+    assert!(json_read.is_err() && json_txn.is_err(), "{json_read:?}, {json_txn:?}");
     assert_eq!(hash["hash_revision"], hash["header"]["revision"]);
     assert_eq!(leases["leases"], json!([{"ID": "7"}]));
     assert!(contains(&saved, "value 19"));

@@ -59,10 +59,9 @@ async fn a_node_that_restarts_with_an_old_file_goes_by_its_log() {
     let stranger = cluster.client().await.with_consistency(Consistency::Stale);
     let at_port = async {
         let etcd = Etcd::connect(&port.of(1)).await;
-        let stale = json!({"key": b64("a"), "serializable": true});
-        assert_eq!(etcd.try_call("kv/range", &stale).await, Err(NO_USER.to_owned()));
+        assert_eq!(etcd.serializable("a", false).await, Err(NO_USER.to_owned()));
         assert_eq!(
-            etcd.with_header("token", &gone).try_call("kv/range", &stale).await,
+            etcd.with_header("token", &gone).serializable("a", false).await,
             Err(INVALID_TOKEN.to_owned())
         );
         assert_eq!(log_in(&etcd, "root").await.keys(range("secret", "")).await, ["secret"]);
@@ -495,4 +494,18 @@ async fn both_flags_of_etcd_let_tokens_expire() {
         wait_until(flags, is_expired).await;
     };
     join(expire("--auth-token-ttl 1"), expire("--auth-token jwt,priv-key=key,ttl=1s")).await;
+}
+
+#[tokio::test]
+async fn a_call_in_json_can_carry_its_token_as_metadata() {
+    let (_cluster, etcd, _port) = single_node(QUICK).await;
+    set_up(&etcd).await;
+    let token = token(&etcd, "root").await;
+    for header in ["grpc-metadata-token", "grpc-metadata-authorization"] {
+        let behind_proxy = etcd.with_header("authorization", "Basic cHJveHk6cHJveHk=");
+        let keys = behind_proxy.with_header(header, &token).keys(range("secret", "")).await;
+        assert_eq!(keys, ["secret"], "{header}");
+        let wrong = etcd.with_header(header, "wrong").try_call("kv/range", range("secret", "")).await;
+        assert_eq!(wrong, Err(INVALID_TOKEN.to_owned()), "{header}");
+    }
 }

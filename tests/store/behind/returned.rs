@@ -18,14 +18,20 @@ enum Restart {
 const RESTARTS: [Restart; 4] = [Restart::None, Restart::Crash, Restart::PowerFailure, Restart::Shutdown];
 
 impl Rig {
-    /// Returns the sick node's `etcd_server_has_leader` metric.
-    async fn has_leader(&self) -> bool {
+    /// Returns the sick node's response to a request for a path.
+    async fn get(&self, path: &str) -> String {
         let mut stream =
             self.cluster.network().host("client").dial(&address(self.sick)).await.expect("it is open");
-        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        stream.writer.write_all(request).await.expect("it is sent");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        stream.writer.write_all(request.as_bytes()).await.expect("it is sent");
         let mut page = String::new();
         stream.reader.read_to_string(&mut page).await.expect("it is read");
+        page
+    }
+
+    /// Returns the sick node's `etcd_server_has_leader` metric.
+    async fn has_leader(&self) -> bool {
+        let page = self.get("/metrics").await;
         page.lines().find_map(|line| line.strip_prefix("etcd_server_has_leader ")).expect("the metric") == "1"
     }
 
@@ -85,8 +91,6 @@ fn a_member_that_was_ahead_of_its_replica_refuses_reads_until_it_has_a_leader_ag
                 let case = format!("{sickness:?}, {restart:?}");
                 let rig = Rig::start(1).await;
                 put(&rig.at_sick, "key", Vec::new()).await;
-                // The member persists this revision as the highest that it has returned, and must later delete that
-                // mark.
                 rig.cluster.run_for(SECOND).await;
                 rig.freeze(sickness).await;
                 let written = put(&rig.at_sick, "key", Vec::new()).await;
@@ -104,40 +108,57 @@ fn a_member_that_was_ahead_of_its_replica_refuses_reads_until_it_has_a_leader_ag
 }
 
 #[test]
-fn a_member_that_was_current_serves_all_that_it_has_returned_unless_a_power_failure_has_hidden_that() {
+fn a_member_that_was_current_serves_without_a_leader_unless_it_has_restarted() {
     for restart in RESTARTS {
         simulate(async || {
             let rig = Rig::start(1).await;
-            // The log does not say that its last entry is committed.
             let written = put(&rig.at_sick, "key", Vec::new()).await;
             let before = read(&rig.at_sick).await.expect("it is read");
             rig.cluster.run_for(SECOND).await;
             let client = rig.lose_majority(restart).await;
-            if restart == Restart::PowerFailure {
-                return assert_refuses(&client, written, "after a power failure").await;
+            if restart != Restart::None {
+                assert_refuses(&client, written, &format!("{restart:?}")).await;
+                assert!(rig.get("/livez").await.starts_with("HTTP/1.1 200"), "{restart:?}");
+                rig.cluster.isolate(rig.sick, false);
+                rig.cluster.run_for(5 * SECOND).await;
+                assert_eq!(
+                    read(&client).await.expect("a leader has answered").kvs,
+                    before.kvs,
+                    "{restart:?}"
+                );
+                return;
             }
-            assert_eq!(read(&client).await, Ok(before.clone()), "{restart:?}");
+            assert_eq!(read(&client).await, Ok(before.clone()));
             rig.cluster.run_for(30 * SECOND).await;
-            assert_eq!(read(&client).await, Ok(before.clone()), "{restart:?}, later");
-            assert_eq!(read(&rig.lose_majority(Restart::Crash).await).await, Ok(before), "after {restart:?}");
+            assert_eq!(read(&client).await, Ok(before));
         });
     }
 }
 
 #[test]
-fn a_crash_right_after_a_response_takes_nothing_back() {
-    for wait_ms in [0, 1, 5, 100, 300, 600] {
+fn a_new_watch_at_a_member_that_is_cut_off_gets_no_change_from_before_its_call() {
+    for cut_off_s in [0, 2, 10] {
         simulate(async || {
             let rig = Rig::start(1).await;
+            put(&rig.at_sick, "key", Vec::new()).await;
             rig.cluster.run_for(SECOND).await;
-            let written = put(&rig.at_sick, "key", Vec::new()).await;
-            rig.cluster.run_for(Duration::from_millis(wait_ms)).await;
-            match read(&rig.lose_majority(Restart::Crash).await).await {
-                Ok(found) => assert_eq!(found.header.expect("a header").revision, written, "{wait_ms} ms"),
-                Err(error) => {
-                    assert!(error.code == Code::Unavailable && wait_ms < 600, "{wait_ms} ms: {error:?}")
-                }
-            }
+            let client = rig.lose_majority(Restart::None).await;
+            let earlier = put(&rig.at_leader, "key", Vec::new()).await;
+            rig.cluster.run_for(cut_off_s * SECOND).await;
+            let watch = async {
+                let mut stream = client.stream(Method::Watch, &create(false)).await.expect("it starts");
+                let created = stream.next::<WatchResponse>().await.expect("no error").expect("a response");
+                assert_eq!((created.created, created.header.expect("a header").revision), (true, earlier));
+                let later = put(&rig.at_leader, "key", Vec::new()).await;
+                let events =
+                    stream.next::<WatchResponse>().await.expect("no error").expect("a response").events;
+                assert_eq!(events[0].kv.as_ref().expect("a record").mod_revision, later, "{cut_off_s} s");
+            };
+            let heal = async {
+                rig.cluster.run_for(20 * SECOND).await;
+                rig.cluster.isolate(rig.sick, false);
+            };
+            tokio::join!(biased; watch, heal);
         });
     }
 }

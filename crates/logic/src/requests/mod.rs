@@ -24,8 +24,6 @@ pub mod keeping;
 #[doc(hidden)]
 pub mod lag;
 #[doc(hidden)]
-pub mod mark;
-#[doc(hidden)]
 pub mod pacing;
 pub mod pending;
 pub mod retention;

@@ -59,7 +59,8 @@ impl Request for RangeRequest {
             revision: object.field("revision")?,
             sort_order: object.enumeration::<SortOrder>("sort_order")?,
             sort_target: object.enumeration::<SortTarget>("sort_target")?,
-            serializable: object.field("serializable")?,
+            // Patroni sets this flag on each read, and promotes a second primary if a member that is cut off answers.
+            serializable: false,
             keys_only: object.field("keys_only")?,
             count_only: object.field("count_only")?,
             min_mod_revision: object.field("min_mod_revision")?,
