@@ -179,7 +179,7 @@ fn with_remedy(error: &RestoreError) -> String {
 }
 
 /// Returns the command of an entry; `None` for an entry of Raft itself.
-pub(super) fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
+fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
     let Payload::Command(bytes) = &entry.payload else { return Ok(None) };
     LogCommand::decode(bytes).map(Some).map_err(|error| {
         Failure::damaged(format!(

@@ -7,12 +7,11 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{Source, refusal, unreadable};
+use super::{Source, unreadable};
 use crate::logic::ids::{Index, LogPosition, ShardId, Term};
 use crate::logic::kv::op::{Command, LeaseId, LogCommand};
 use crate::logic::kv::{Machine, Restorer, quoted};
-use crate::logic::raft::entry::Entry;
-use crate::maintenance::check::command_of;
+use crate::logic::raft::entry::{Entry, Payload};
 use crate::node::exit::Failure;
 use crate::storage::{ShardRemains, SnapshotRemains};
 
@@ -51,6 +50,10 @@ struct Rebuild<'a> {
     executed: BTreeSet<(LeaseId, u64)>,
     /// The number of commands that have failed after a loss.
     failed: u64,
+    /// Whether to go on after an entry that cannot be decoded.
+    past_gaps: bool,
+    /// Whether such an entry has ended the rebuild.
+    is_stuck: bool,
 }
 
 /// Returns the store and its description. Adds the damaged snapshots to `damage`.
@@ -72,6 +75,8 @@ pub(super) fn rebuild(
         missing: Vec::new(),
         executed: BTreeSet::new(),
         failed: 0,
+        past_gaps,
+        is_stuck: false,
     };
     let snapshots =
         sources.iter().flat_map(|source| source.snapshots.iter().map(move |it| (source.dir.as_path(), it)));
@@ -83,18 +88,18 @@ pub(super) fn rebuild(
         }
         damage.push(format!("{} is damaged", snapshot.path.display()));
     }
-    rebuild.follow_logs()?;
+    rebuild.follow_logs();
     let newer = snapshots.first().filter(|(_, snapshot)| snapshot.last.index > rebuild.last.index);
     let has_more = !past_gaps && (newer.is_some() || rebuild.next_after_gap().is_some());
     if past_gaps {
         if let Some((dir, snapshot)) = newer {
             rebuild.load_parts(dir, snapshot)?;
-            rebuild.follow_logs()?;
+            rebuild.follow_logs();
         }
         while let Some((dir, entry)) = rebuild.next_after_gap() {
             rebuild.jump_to(entry);
-            rebuild.apply(dir, entry)?;
-            rebuild.follow_logs()?;
+            rebuild.apply(dir, entry);
+            rebuild.follow_logs();
         }
     }
     // A shard has no entries until its first election, while other shards may already accept writes.
@@ -180,13 +185,18 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Applies entries as long as a directory has the next one. So one log can fill the gaps of another.
-    fn follow_logs(&mut self) -> Result<(), Failure> {
-        loop {
+    fn follow_logs(&mut self) {
+        while !self.is_stuck {
             let runs = self.logs.iter().map(|(dir, log)| (*dir, self.continuation(log)));
             let best = runs.max_by_key(|(_, run)| run.last().map(|entry| rank(entry.position())));
-            let Some((dir, run)) = best.filter(|(_, run)| !run.is_empty()) else { return Ok(()) };
+            let Some((dir, run)) = best.filter(|(_, run)| !run.is_empty()) else { return };
             self.note_doubt(dir, run[0]);
-            run.into_iter().try_for_each(|entry| self.apply(dir, entry))?;
+            for entry in run {
+                self.apply(dir, entry);
+                if self.is_stuck {
+                    break;
+                }
+            }
         }
     }
 
@@ -200,9 +210,14 @@ impl<'a> Rebuild<'a> {
         }
     }
 
+    /// Returns the index of the first entry that is neither applied nor reported as unreadable.
+    fn next_index(&self) -> Index {
+        self.last.index + 1 + Index::from(self.is_stuck)
+    }
+
     fn next_after_gap(&self) -> Option<(&'a Path, &'a Entry)> {
         let next = |&(dir, log): &Log<'a>| {
-            let mut later = log.entries.range(self.last.index + 1..).map(|(_, entry)| entry);
+            let mut later = log.entries.range(self.next_index()..).map(|(_, entry)| entry);
             Some((dir, later.find(|entry| entry.term >= self.last.term && !self.is_replaced(entry, log))?))
         };
         self.logs.iter().filter_map(next).min_by_key(|(_, entry)| entry.index)
@@ -214,22 +229,29 @@ impl<'a> Rebuild<'a> {
         (first..entry.index).for_each(|index| self.machine.skip(index));
     }
 
-    fn apply(&mut self, dir: &'a Path, entry: &Entry) -> Result<(), Failure> {
+    fn apply(&mut self, dir: &'a Path, entry: &Entry) {
+        let command = match &entry.payload {
+            Payload::Command(bytes) => LogCommand::decode(bytes).map(Some),
+            _ => Ok(None),
+        };
+        if let Err(error) = &command {
+            self.missing.push(format!("entry {}, which this version cannot read ({error})", entry.index));
+            if !self.past_gaps {
+                self.is_stuck = true;
+                return;
+            }
+        }
         self.last = entry.position();
         self.dir = Some(dir);
         self.is_past_snapshot = true;
-        let Some(command) = command_of(entry).map_err(refusal)? else {
-            self.machine.skip(entry.index);
-            return Ok(());
-        };
+        let Ok(Some(command)) = command else { return self.machine.skip(entry.index) };
         // These take no sequence number.
         let is_repeatable = matches!(command.command, Command::Renew { .. } | Command::Revoke { .. });
         let stamp = if is_repeatable { None } else { command.stamp.map(|stamp| (stamp.session, stamp.seq)) };
         let outcome = if self.missing.is_empty() {
             self.machine.apply(entry.index, command)
         } else if stamp.is_some_and(|stamp| self.executed.contains(&stamp)) {
-            self.machine.skip(entry.index);
-            return Ok(());
+            return self.machine.skip(entry.index);
         } else {
             // The session may be among what is lost, and the store would then refuse all its commands.
             let outcome = self.machine.apply(entry.index, LogCommand { stamp: None, ..command });
@@ -239,7 +261,6 @@ impl<'a> Rebuild<'a> {
         if outcome.is_ok() {
             self.executed.extend(stamp);
         }
-        Ok(())
     }
 
     /// Reports what is missing after the last entry. `snapshot` is the position of a damaged snapshot.
@@ -250,8 +271,9 @@ impl<'a> Rebuild<'a> {
         }
         let ends = self.logs.iter().map(|(_, log)| log.last()).chain(snapshot);
         let end = ends.fold(self.last, |best, end| std::cmp::max_by_key(best, end, |it| rank(*it)));
-        if end != self.last {
-            self.missing.push(entries(end.index.min(self.last.index + 1), end.index));
+        let first = self.next_index();
+        if end != self.last && !(self.is_stuck && end.index < first) {
+            self.missing.push(entries(end.index.min(first), end.index));
         }
         if end.index == 0 {
             self.missing.push("everything: none of the directories has a replica".to_owned());

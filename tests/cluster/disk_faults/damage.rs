@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,9 +14,11 @@ use common::writers::Writers;
 use common::{Cluster, quorate, run};
 use futures_util::future::select_all;
 use quorate::Client;
-use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
-use serde_json::Value;
+use quorate::logic::ids::{NodeId, ShardId};
+use quorate::logic::kv::op::{Command, LogCommand, Op};
+use quorate::logic::raft::entry::{Entry, Payload};
+use quorate::storage::{Batch, Log, LogOptions, RealDisk};
+use serde_json::{Value, json};
 
 const FIRST: NodeId = NodeId(1);
 const SCRUBS: &str = "[scrub]\ninterval_ms = 100\n";
@@ -228,6 +231,38 @@ async fn a_salvage_stops_at_a_lost_entry_unless_it_is_told_to_go_on() {
     assert_eq!(saved, [0, 1, 2, 3, 5, 6, 7, 8]);
     let missing = report["shards"][0]["missing"].as_array().expect("a list");
     assert!(missing[0].to_string().contains(&format!(" {lost}")) && missing.len() > 1, "{report}");
+}
+
+#[tokio::test]
+async fn a_salvage_stops_before_an_entry_that_it_cannot_decode_unless_it_is_told_to_go_on() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let dir = cluster.data_dir(FIRST);
+    fill(&client(&cluster).await, 0..3, 0).await;
+    stop(&cluster, FIRST).await;
+    let append = |command: Bytes| {
+        let disk = Arc::new(RealDisk::open(dir.join("log")).expect("the node has stopped"));
+        let (mut log, recovered) = Log::open(disk, LogOptions::new(FIRST)).expect("it is intact");
+        let last = recovered.shards[&ShardId(1)].last();
+        let entry = Entry { index: last.index + 1, term: last.term, payload: Payload::Command(command) };
+        log.append(&[Batch { entries: vec![entry], ..Batch::new(ShardId(1)) }]).expect("it is written");
+        last.index + 1
+    };
+    let unreadable = append("?".into());
+    let saved = async |flags: &[&str]| {
+        let (report, numbers) = salvage(&[&dir], flags, 65).await;
+        let shard = &report["shards"][0];
+        let (first, rest) =
+            shard["missing"].as_array().expect("a list").split_first().expect("one is missing");
+        assert!(
+            first.to_string().contains(&format!("entry {unreadable}, which this version cannot read")),
+            "{first}"
+        );
+        (numbers, json!(rest), shard["has_more"] == true)
+    };
+    assert_eq!(saved(&[]).await, (vec![0, 1, 2], json!([]), false));
+    let later = append(LogCommand::new(0, None, Command::Do(Op::put("key-003", "value-003"))).encode());
+    assert_eq!(saved(&[]).await, (vec![0, 1, 2], json!([format!("entry {later}")]), true));
+    assert_eq!(saved(&["--past-gaps"]).await, (vec![0, 1, 2, 3], json!([]), false));
 }
 
 #[tokio::test]
