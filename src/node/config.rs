@@ -518,8 +518,13 @@ impl Config {
     pub fn data_dir(&self, id: NodeId) -> PathBuf {
         match self.cluster_node(id).and_then(|node| node.data_dir.clone()) {
             Some(own) => own,
-            None => with_id(&self.node.data_dir.to_string_lossy(), id).into(),
+            None => self.common_data_dir(id),
         }
+    }
+
+    /// Returns the data directory of a node that has none of its own.
+    fn common_data_dir(&self, id: NodeId) -> PathBuf {
+        with_id(&self.node.data_dir.to_string_lossy(), id).into()
     }
 
     /// Returns the HTTP address of a node, or `None` if HTTP is disabled.
@@ -604,8 +609,12 @@ impl Config {
 
     /// Returns the addresses on which a node listens, as far as they are known.
     pub fn addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
-        let own = self.cluster_node(id).map_or(&self.node.address, |node| &node.address);
-        let known = (!own.is_empty()).then(|| own.clone());
+        self.addresses_at(id, self.cluster_node(id).map_or(&self.node.address, |node| &node.address))
+    }
+
+    /// Like [`addresses`](Self::addresses), for a node that other nodes reach at `own`.
+    fn addresses_at(&self, id: NodeId, own: &str) -> impl Iterator<Item = String> {
+        let known = (!own.is_empty()).then(|| own.to_owned());
         self.listen_address(id)
             .or(known)
             .into_iter()

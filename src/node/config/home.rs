@@ -8,7 +8,9 @@ use super::{Config, with_id};
 pub(super) fn expand(config: &mut Config, walk: &mut Walk<'_>) {
     let ids: Vec<_> = config.cluster.nodes.iter().map(|node| node.id).collect();
     let of_node = |path: &Path, id| PathBuf::from(with_id(&path.to_string_lossy(), id));
-    let exists = |path: &Path| path.exists() || ids.iter().any(|id| of_node(path, *id).exists());
+    let has_literal_home = Path::new("~").exists();
+    let exists =
+        |path: &Path| has_literal_home && (path.exists() || ids.iter().any(|id| of_node(path, *id).exists()));
     let common = [
         ("node.data_dir".to_owned(), &mut config.node.data_dir),
         ("security.certificates".to_owned(), &mut config.security.certificates),

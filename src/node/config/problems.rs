@@ -48,14 +48,6 @@ impl ConfigProblems {
     pub(crate) fn add(&mut self, path: &str, line: Option<usize>, message: impl Into<String>) {
         self.problems.push(ConfigProblem { path: path.to_string(), line, message: message.into() });
     }
-
-    /// Whether a problem of this key, or of a table that contains it, was already reported.
-    pub(super) fn has(&self, path: &str) -> bool {
-        self.problems.iter().any(|problem| {
-            path.strip_prefix(problem.path.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        })
-    }
 }
 
 impl fmt::Display for ConfigProblem {

@@ -1,5 +1,8 @@
 //! Checks the values of a configuration beyond their types.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
 use toml::{Table, Value};
 
 use super::text::Walk;
@@ -107,7 +110,7 @@ struct Rules<'a, 't> {
 
 impl Rules<'_, '_> {
     fn report(&mut self, path: &str, message: impl Into<String>) {
-        if !self.walk.problems.has(path) {
+        if !self.walk.has_problem(path) {
             self.walk.report(path, message);
         }
     }
@@ -151,7 +154,7 @@ impl Rules<'_, '_> {
         let change = limits.max_key_bytes.saturating_add(limits.max_value_bytes);
         let txn = "limits.max_txn_bytes";
         let value = "limits.max_value_bytes";
-        if limits.max_txn_bytes < change && !self.walk.problems.has(value) {
+        if limits.max_txn_bytes < change && !self.walk.has_problem(value) {
             let message = format!(
                 "{txn} = {} must be at least max_key_bytes + max_value_bytes = {change}: otherwise the largest key \
                  and value cannot be written",
@@ -271,15 +274,15 @@ impl Rules<'_, '_> {
         }
         self.port_name("etcd.name", &etcd.name);
         self.client_url("etcd.client_url", &etcd.client_url);
+        let mut addresses = BTreeSet::from([&etcd.address]);
         for (position, port) in etcd.ports.iter().enumerate() {
+            let is_new_address = addresses.insert(&port.address);
             let path = format!("etcd.ports[{position}]");
             if port.name.is_empty() || port.address.is_empty() {
                 self.report(&path, "needs a name and an address");
             } else if let Err(message) = check_listening(&port.address.replace(ID_PLACEHOLDER, "1")) {
                 self.report(&format!("{path}.address"), message);
-            } else if port.address == etcd.address
-                || etcd.ports[..position].iter().any(|other| other.address == port.address)
-            {
+            } else if !is_new_address {
                 self.report(&format!("{path}.address"), "is also the address of another port");
             }
             self.port_name(&format!("{path}.name"), &port.name);
@@ -331,14 +334,16 @@ impl Rules<'_, '_> {
         if let Some(http) = self.config.http_address(NodeId(1)) {
             self.require("http.address", check_listening(&http));
         }
-        let shared_http = |id| {
+        let shared_http = |(id, address)| {
             let http = self.config.http_address(id).filter(|http| !http.ends_with(":0"))?;
-            let all = self.config.addresses(id).chain(self.config.etcd_addresses(id));
+            let all = self.config.addresses_at(id, address).chain(self.config.etcd_addresses(id));
             (all.filter(|other| *other == http).count() > 1).then_some(http)
         };
         // A node that joins has no ID yet.
-        let mut ids = nodes.iter().map(|node| node.id).chain(nodes.is_empty().then_some(NodeId(1)));
-        if let Some(http) = ids.find_map(shared_http) {
+        let joining = nodes.is_empty().then_some((NodeId(1), &own[..]));
+        if let Some(http) =
+            nodes.iter().map(|node| (node.id, &node.address[..])).chain(joining).find_map(shared_http)
+        {
             self.report(
                 "http.address",
                 format!("the node already listens on \"{http}\"; choose another port"),
@@ -354,32 +359,41 @@ impl Rules<'_, '_> {
             if node.data_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
                 self.report(&path("data_dir"), "must not be empty; remove it to use node.data_dir");
             }
-            for (j, earlier) in nodes.iter().enumerate().take(i) {
-                self.check_distinct((i, node), (j, earlier));
-            }
         }
+        self.distinct_nodes();
     }
 
     /// Two nodes must not have the same id, address or data directory.
-    fn check_distinct(&mut self, (i, node): (usize, &ClusterNode), (j, earlier): (usize, &ClusterNode)) {
-        let path = |key: &str| format!("cluster.nodes[{i}].{key}");
-        let other = |key: &str| format!("cluster.nodes[{j}].{key}");
-        if node.id == earlier.id {
-            if node.id.0 != 0 {
-                self.report(&path("id"), format!("{} is already used by {}", node.id.0, other("id")));
+    fn distinct_nodes(&mut self) {
+        let nodes = &self.config.cluster.nodes;
+        // The position of the first node with each value.
+        let mut ids = BTreeMap::new();
+        let mut addresses = BTreeMap::new();
+        let mut dirs: BTreeMap<(Option<&str>, PathBuf), usize> = BTreeMap::new();
+        for (i, node) in nodes.iter().enumerate() {
+            let path = |key: &str| format!("cluster.nodes[{i}].{key}");
+            let first = *ids.entry(node.id).or_insert(i);
+            if first < i && node.id.0 != 0 {
+                self.report(
+                    &path("id"),
+                    format!("{} is already used by cluster.nodes[{first}].id", node.id.0),
+                );
             }
-            return;
-        }
-        if node.address == earlier.address && !node.address.is_empty() {
-            let message = format!("\"{}\" is already used by {}", node.address, other("address"));
-            self.report(&path("address"), message);
-        }
-        let dir = self.config.data_dir(node.id);
-        if host(node) == host(earlier) && dir == self.config.data_dir(earlier.id) {
-            let both = format!("{} and {} would share the data directory {:?}", earlier.id, node.id, dir);
-            match node.data_dir {
-                Some(_) => self.report(&path("data_dir"), both),
-                None => self.report("node.data_dir", format!("{both}; add {ID_PLACEHOLDER} to the path")),
+            // A node with a repeated ID has been reported.
+            let first = *addresses.entry(&node.address).or_insert(i);
+            if nodes[first].id != node.id && !node.address.is_empty() {
+                let message =
+                    format!("\"{}\" is already used by cluster.nodes[{first}].address", node.address);
+                self.report(&path("address"), message);
+            }
+            let dir = node.data_dir.clone().unwrap_or_else(|| self.config.common_data_dir(node.id));
+            let earlier = nodes[*dirs.entry((host(node), dir.clone())).or_insert(i)].id;
+            if earlier != node.id {
+                let both = format!("{earlier} and {} would share the data directory {dir:?}", node.id);
+                match node.data_dir {
+                    Some(_) => self.report(&path("data_dir"), both),
+                    None => self.report("node.data_dir", format!("{both}; add {ID_PLACEHOLDER} to the path")),
+                }
             }
         }
     }

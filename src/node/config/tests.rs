@@ -32,3 +32,24 @@ fn the_reference_and_the_example_files_are_valid() {
         Config::parse(text, name).unwrap_or_else(|problems| panic!("{problems}"));
     }
 }
+
+/// With work that grows with the square of the file, this test would run for hours.
+#[test]
+fn each_problem_of_a_very_long_file_is_reported_with_its_line() {
+    const COUNT: usize = 100_000;
+    let last = |text: String| {
+        let mut problems = Config::parse(&text, "test").expect_err("it has problems").problems;
+        problems.retain(|problem| problem.line.is_some());
+        assert!(problems.len() >= COUNT - 1, "{} problems", problems.len());
+        problems.pop().expect("it has problems").to_string()
+    };
+    let unknown = last((1..=COUNT).map(|number| format!("key_{number} = 1\n")).collect());
+    assert!(unknown.starts_with("key_100000 (line 100000): unknown key"), "{unknown}");
+    let nodes =
+        last((1..=COUNT).map(|id| format!("[[cluster.nodes]]\nid = {id}\naddress = 'a:1'\n")).collect());
+    let expected =
+        "cluster.nodes[99999].address (line 300000): \"a:1\" is already used by cluster.nodes[0].address";
+    assert_eq!(nodes, expected);
+    let malformed = last("\"ä\" = ?\n".repeat(COUNT));
+    assert!(malformed.starts_with("line 100000: column 7: malformed TOML"), "{malformed}");
+}

@@ -5,7 +5,7 @@
 //! deserialization finds (a number too large for its field, an unknown variant) are reported for every value. The
 //! valid values replace the defaults. The result always deserializes, and the rules are checked on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use strsim::levenshtein;
@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
 use super::problems::ConfigProblems;
-use super::{Config, home, rules};
+use super::{ClusterNode, Config, home, rules};
 use crate::compat::settings::{self, Setting};
 use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
@@ -43,22 +43,20 @@ pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
 const REQUIRED: [&str; 2] = ["address", "id"];
 
 pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> {
-    let mut walk = Walk { text, problems: ConfigProblems::new(source), lines: BTreeMap::new() };
+    let mut walk = Walk::new(text, source);
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
-        for error in errors {
-            walk.malformed(&error);
-        }
+        walk.malformed(errors);
         return Err(walk.problems);
     }
     let mut values = defaults();
     let translation = settings::translate(document.get_mut());
     for Setting { section, key, value, offset } in translation.settings {
         let path = join(section, key);
-        let (line, _) = walk.position(offset);
+        let line = walk.line(offset);
         match check_alone(&path, value.into()) {
             Ok(value) => values[section][key] = value,
-            Err(error) => walk.problems.add(&path, Some(line), error),
+            Err(error) => walk.add(&path, Some(line), error),
         }
         walk.lines.insert(path, line);
     }
@@ -95,28 +93,61 @@ fn join(table: &str, key: &str) -> String {
 /// A text, with what is known about it so far.
 pub(super) struct Walk<'t> {
     text: &'t str,
-    pub problems: ConfigProblems,
+    /// The offset at which each line begins.
+    line_starts: Vec<usize>,
+    problems: ConfigProblems,
+    /// The paths of `problems`.
+    faulty: BTreeSet<String>,
     /// The line of every key, for the rules.
     pub lines: BTreeMap<String, usize>,
 }
 
-impl Walk<'_> {
+impl<'t> Walk<'t> {
+    fn new(text: &'t str, source: &str) -> Self {
+        let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+        let problems = ConfigProblems::new(source);
+        Walk { text, line_starts, problems, faulty: BTreeSet::new(), lines: BTreeMap::new() }
+    }
+
+    fn add(&mut self, path: &str, line: Option<usize>, message: impl Into<String>) {
+        self.faulty.insert(path.to_owned());
+        self.problems.add(path, line, message);
+    }
+
     /// Adds a problem of a key, with its line if the text has the key.
     pub fn report(&mut self, path: &str, message: impl Into<String>) {
-        self.problems.add(path, self.lines.get(path).copied(), message);
+        self.add(path, self.lines.get(path).copied(), message);
     }
 
-    /// Returns the line and column, both counted from 1, of a byte offset.
-    fn position(&self, offset: usize) -> (usize, usize) {
-        let before = self.text.get(..offset.min(self.text.len())).unwrap_or(self.text);
-        let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)
+    /// Whether a problem of this key, or of a table that contains it, was already reported.
+    pub fn has_problem(&self, path: &str) -> bool {
+        let tables = path.match_indices(['.', '[']).map(|(end, _)| &path[..end]);
+        tables.chain([path]).any(|path| self.faulty.contains(path))
     }
 
-    fn malformed(&mut self, error: &toml::de::Error) {
-        let (line, column) = self.position(error.span().map_or(0, |span| span.start));
-        let message = format!("column {column}: malformed TOML: {}", error.message());
-        self.problems.add("", Some(line), message);
+    /// Returns the line of a byte offset, counted from 1.
+    fn line(&self, offset: usize) -> usize {
+        self.line_starts.partition_point(|start| *start <= offset)
+    }
+
+    /// Reports errors of syntax, in the order of the text.
+    fn malformed(&mut self, mut errors: Vec<toml::de::Error>) {
+        let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
+        errors.sort_by_key(offset);
+        // One line may have very many errors, so each column is counted from the previous one.
+        let mut counted = 0;
+        let mut column = 1;
+        for error in errors {
+            let offset = self.text.floor_char_boundary(offset(&error));
+            let line = self.line(offset);
+            if counted < self.line_starts[line - 1] {
+                counted = self.line_starts[line - 1];
+                column = 1;
+            }
+            column += self.text[counted..offset].chars().count();
+            counted = offset;
+            self.add("", Some(line), format!("column {column}: malformed TOML: {}", error.message()));
+        }
     }
 
     /// Reports the problems of the table at `path` and returns its valid part.
@@ -124,7 +155,7 @@ impl Walk<'_> {
         let mut good = Table::new();
         for (key, value) in table {
             let name = key.get_ref().as_ref();
-            let (line, _) = self.position(key.span().start);
+            let line = self.line(key.span().start);
             let here = join(path, name);
             self.lines.insert(here.clone(), line);
             let Some(expected) = schema.get(name) else {
@@ -137,21 +168,21 @@ impl Walk<'_> {
         }
         let is_node = path.starts_with("cluster.nodes[");
         for key in REQUIRED.into_iter().filter(|key| is_node && !table.contains_key(*key)) {
-            self.problems.add(&join(path, key), self.lines.get(path).copied(), "required, but missing");
+            self.add(&join(path, key), self.lines.get(path).copied(), "required, but missing");
         }
         good
     }
 
     /// Returns the value at `path` if it is valid, and reports its problems otherwise.
     fn value(&mut self, value: &Spanned<DeValue<'_>>, expected: &Value, path: &str) -> Option<Value> {
-        let (line, _) = self.position(value.span().start);
+        let line = self.line(value.span().start);
         match (value.get_ref(), expected) {
             (DeValue::Table(table), Value::Table(schema)) => Some(self.table(table, schema, path).into()),
             (DeValue::Array(elements), Value::Array(schema)) => {
                 let element = schema.first().expect("arrays of the schema have one element");
                 let good = elements.iter().enumerate().filter_map(|(position, value)| {
                     let here = format!("{path}[{position}]");
-                    let (line, _) = self.position(value.span().start);
+                    let line = self.line(value.span().start);
                     self.lines.insert(here.clone(), line);
                     self.value(value, element, &here)
                 });
@@ -159,7 +190,7 @@ impl Walk<'_> {
             }
             (found, expected) => {
                 let value = scalar(path, found, expected).and_then(|value| check_alone(path, value));
-                value.map_err(|error| self.problems.add(path, Some(line), error)).ok()
+                value.map_err(|error| self.add(path, Some(line), error)).ok()
             }
         }
     }
@@ -257,7 +288,12 @@ fn convert(values: Value) -> Result<Config, toml::de::Error> {
 
 /// Checks one value by deserializing the schema with this value in it. Arrays of the schema have one element.
 fn check_alone(path: &str, value: Value) -> Result<Value, String> {
-    let mut schema = Value::Table(SCHEMA.clone());
+    // A file can have any number of nodes, so only their own part of the schema is deserialized for them.
+    let of_node = path.strip_prefix("cluster.nodes[").and_then(|rest| rest.split_once("]."));
+    let (mut schema, path) = match of_node {
+        Some((_, key)) => (SCHEMA["cluster"]["nodes"][0].clone(), key),
+        None => (Value::Table(SCHEMA.clone()), path),
+    };
     let mut slot = &mut schema;
     for step in path.split('.') {
         let (key, element) = step.split_once('[').map_or((step, false), |(key, _)| (key, true));
@@ -267,10 +303,12 @@ fn check_alone(path: &str, value: Value) -> Result<Value, String> {
         }
     }
     *slot = value.clone();
-    match convert(schema) {
-        Ok(_) => Ok(value),
-        Err(error) => Err(error.message().to_string()),
-    }
+    let checked = if of_node.is_some() {
+        schema.try_into::<ClusterNode>().map(drop)
+    } else {
+        convert(schema).map(drop)
+    };
+    checked.map(|()| value).map_err(|error| error.message().to_string())
 }
 
 /// Returns the error message for an unknown key.
