@@ -7,26 +7,33 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate::logic::access::Access;
 use quorate::logic::etcd_fuzz;
+use quorate::logic::features::NEWEST;
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};
-use quorate::logic::kv::op::LogCommand;
-use quorate::logic::kv::{Machine, Restorer};
+use quorate::logic::kv::op::{Command, LogCommand, Op, Outcome};
+use quorate::logic::kv::{Limits, Machine, Restorer};
 use quorate::logic::raft::entry::{SnapshotMark, SnapshotMeta};
 use quorate::logic::raft::membership::Membership;
 use quorate::logic::verify::Operation;
+use quorate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
 use quorate::messages::encoding;
+use quorate::messages::wire::Packet;
+use quorate::net::admit_request;
 use quorate::net::codec::Codec;
 use quorate::node::config::Config;
 use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
+use seeds::values::Values;
 
 /// A body.
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 19] = [
+pub const BODIES: [(&str, Body); 20] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
+    ("requests", requests),
     ("log_file", log_file),
     ("log_records", log_records),
     ("snapshot_file", snapshot_file),
@@ -72,10 +79,78 @@ pub fn remote_frames(data: &[u8]) {
 
 /// The inside of a frame: any message. What is understood is written as it is read.
 pub fn packet(data: &[u8]) {
-    let Ok(packet) = encoding::read(data) else { return };
+    if let Ok(packet) = encoding::read(data) {
+        send(&packet);
+    }
+}
+
+fn send(packet: &Packet) {
     let mut written = BytesMut::new();
-    encoding::write(&packet, &mut written);
-    assert_eq!(encoding::read(&written).expect("what was written can be read"), packet);
+    encoding::write(packet, &mut written);
+    assert_eq!(&encoding::read(&written).expect("what was written can be read"), packet);
+}
+
+/// Valid requests of every kind, built from the bytes. Each passes the wire and admission, a write also the log and the
+/// store, and its answer the wire. In the end, a snapshot must restore the store.
+pub fn requests(data: &[u8]) {
+    let mut values = Values::new(data);
+    let mut machine = Machine::new(ShardId(1));
+    // Sessions and leases with low numbers, which the requests often name.
+    let grants = [8, 0, 8].map(|window| Command::Grant { ttl_ms: 1000, window });
+    for command in std::iter::once(Command::UseLevel { level: NEWEST, closed: false }).chain(grants) {
+        machine
+            .apply(machine.applied() + 1, LogCommand::new(0, None, command))
+            .expect("a new store accepts it");
+    }
+    while !values.is_empty() {
+        let Some(outcome) = serve(&mut values, &mut machine) else { continue };
+        send(&Response { id: 1, result: outcome.map(Answer::Kv).map_err(ServerError::Refused) }.into());
+    }
+    check_snapshot(&machine);
+}
+
+/// Draws a request, and returns the answer of the store if the request gets that far.
+fn serve(values: &mut Values<'_>, machine: &mut Machine) -> Option<Outcome> {
+    let body = match values.choose(6) {
+        0 => values.draw()?,
+        1 => RequestBody::Read { op: values.draw()?, consistency: values.draw()?, wait_ms: 0 },
+        2 => RequestBody::Write { stamp: values.draw()?, command: Command::Do(values.draw()?) },
+        3 => RequestBody::Write { stamp: values.draw()?, command: Command::Txn(values.draw()?) },
+        _ => RequestBody::Write { stamp: values.draw()?, command: values.draw()? },
+    };
+    let mut request = Request { id: 1, shard: ShardId(1), body };
+    send(&request.clone().into());
+    let access =
+        if values.choose(4) == 3 { values.draw()? } else { Access { admin: true, ..Access::default() } };
+    let user = if access.admin { "" } else { "ann" };
+    admit_request(&mut request, "ann", access).then_some(())?;
+    let limits = Limits::default();
+    match request.body {
+        RequestBody::Read { op, .. } => match limits.admit_read(op).ok()? {
+            Op::Txn(txn) => Some(machine.read_txn(&txn)?.0),
+            op => Some(machine.read(&op)),
+        },
+        RequestBody::Write { stamp, command } if command.level() <= NEWEST => {
+            let command = limits.admit(command, &machine.stats()).ok()?;
+            let command = if values.choose(4) == 3 { command.restricted(values.draw()?) } else { command };
+            let time_ms = machine.stats().time_ms + values.choose(256) as u64;
+            let command = command.labeled(time_ms, user.to_owned());
+            let entry =
+                LogCommand { user: Some(user.to_owned()), ..LogCommand::new(time_ms, stamp, command) };
+            let decoded = LogCommand::decode(&entry.encode()).expect("what was written can be read");
+            assert_eq!(decoded, entry);
+            Some(machine.apply(machine.applied() + 1, decoded))
+        }
+        _ => None,
+    }
+}
+
+fn check_snapshot(machine: &Machine) {
+    let mut restorer = Restorer::new(ShardId(1));
+    for chunk in machine.freeze().chunks(1 << 20) {
+        restorer = restorer.chunk(&chunk).expect("what was saved can be read");
+    }
+    assert_eq!(restorer.finish().expect("what was saved is complete").hash(), machine.hash());
 }
 
 /// A command of the log, and what the store makes of it, twice.
@@ -200,12 +275,7 @@ pub fn store_items(data: &[u8]) {
     let rest = [&0_u32.to_le_bytes(), data].concat();
     let chunk = [&xxhash_rust::xxh3::xxh3_64(&rest).to_le_bytes()[..], &rest].concat();
     if let Ok(machine) = Restorer::new(ShardId(1)).chunk(&chunk).and_then(Restorer::finish) {
-        let chunks: Vec<Vec<u8>> = machine.freeze().chunks(1 << 20).collect();
-        let mut again = Restorer::new(ShardId(1));
-        for chunk in &chunks {
-            again = again.chunk(chunk).expect("what was restored can be saved");
-        }
-        assert_eq!(again.finish().expect("and restored again").hash(), machine.hash());
+        check_snapshot(&machine);
     }
 }
 

@@ -124,6 +124,11 @@ fn commands() {
     fuzz("command", 1, |rng| log_command(rng).encode().to_vec());
 }
 
+#[test]
+fn valid_requests() {
+    fuzz("requests", 1, |rng| seeds::values::bytes_of(rng.u64(..)));
+}
+
 /// Returns a real log segment, written to a simulated disk.
 fn segment(rng: &mut Rng) -> Vec<u8> {
     use quorate::logic::ids::NodeId;
