@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::codec::{Codec, CodecError, HEADER};
 use super::faults::LinkFaults;
@@ -38,6 +38,9 @@ const CLIENT_BUFFER: usize = 256 << 10;
 
 /// How long a client may take for a long frame while others wait for its memory.
 const LONG_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a long frame may wait for memory before its client counts as silent. Dead clients must leave the queue.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of packets passed to the sink at once, so that a flood of tiny frames does not starve other tasks
 /// on the thread.
@@ -383,7 +386,18 @@ impl Reader<'_> {
         match &self.frame {
             None => {
                 // The request is a copy of the frame.
-                let share = Box::pin(budget.reserve(2 * self.announced_length())).await;
+                let mut reserving = Box::pin(budget.reserve(2 * self.announced_length()));
+                let since = Instant::now();
+                let share = loop {
+                    if let Ok(share) = timeout(PROGRESS_INTERVAL, &mut reserving).await {
+                        break share;
+                    }
+                    // The node makes this pause, so neither side may take it for silence.
+                    if since.elapsed() < MEMORY_TIMEOUT {
+                        self.shared.last_seen.set(Instant::now());
+                        self.shared.outbound.ping(STILL_RECEIVING);
+                    }
+                };
                 self.frame = Some((share, Instant::now()));
             }
             Some((_, since)) if since.elapsed() > LONG_FRAME_TIMEOUT && budget.is_short() => {

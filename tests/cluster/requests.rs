@@ -14,6 +14,8 @@ use quorate::{Client, Error};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use crate::etcd::client::{self, Etcd};
 use crate::hostile_clients::memory;
@@ -57,14 +59,15 @@ impl SmallNode {
 
 /// Posts JSON. Returns the status and the body of the response.
 async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
-    let (mut reader, mut writer) = TcpStream::connect(address).await.expect("the port is open").into_split();
+    let mut stream = TcpStream::connect(address).await.expect("the port is open");
     let request = format!(
         "POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     let mut response = Vec::new();
-    // A node may refuse a request, and close the connection, before it has read all of it.
-    let _ = tokio::join!(writer.write_all(request.as_bytes()), reader.read_to_end(&mut response));
+    // Like most clients, this one reads a refusal only when it has sent the whole body.
+    stream.write_all(request.as_bytes()).await.expect("the node takes the request");
+    stream.read_to_end(&mut response).await.expect("the node ends the connection in order");
     let response = String::from_utf8(response).expect("it is text");
     let (head, body) = response.split_once("\r\n\r\n").expect("the node responds");
     (head[9..12].parse().expect("a status"), serde_json::from_str(body).expect("it is JSON"))
@@ -184,6 +187,40 @@ async fn the_largest_frames_of_the_smallest_elements_are_refused_within_the_memo
 }
 
 #[tokio::test]
+async fn a_client_whose_frame_waits_for_memory_does_not_count_as_silent() {
+    let config = format!("[node]\nmax_memory_bytes = '{LIMIT_MIB}MiB'\n");
+    let cluster = Cluster::start_without_launcher(1, &config).await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    client.put("key", "value").await.expect("it is written");
+    let body = json!({"Write": {"command": {"txn": {"then": "LIST"}}}});
+    let frame = largest_frame(json!({"Request": {"id": 7, "shard": 1, "body": body}}), json!({"select": []}));
+    let (start, rest) = frame.split_at(100_000);
+
+    // In turn, each slow client has all the memory for longer than a connection may be silent.
+    let mut slow = Vec::new();
+    for _ in 0..2 {
+        let mut raw = RawConnection::client(&cluster.addresses[0]).await;
+        raw.send(start).await;
+        slow.push(tokio::spawn(trickle(raw, frame.slice_ref(rest))));
+    }
+    let mut raw = RawConnection::client(&cluster.addresses[0]).await;
+    assert!(raw.try_send(&frame, Duration::from_secs(60)).await, "the node has closed the connection");
+    let refusal = raw.next_response().await.result.expect_err("it is refused").to_string();
+    assert!(refusal.contains("max_txn_ops"), "{refusal}");
+    slow.iter().for_each(JoinHandle::abort);
+}
+
+/// Sends ten bytes in a second, until the node closes the connection.
+async fn trickle(mut raw: RawConnection, bytes: Bytes) {
+    for byte in bytes {
+        if !raw.try_send(&[byte], Duration::from_secs(60)).await {
+            return;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
 async fn the_largest_bodies_of_the_smallest_elements_are_refused_within_the_memory_limit() {
     let node = SmallNode::start().await;
     let filled = |before: &str, element: &str, after: &str, bytes: usize| {
@@ -206,6 +243,7 @@ async fn the_largest_bodies_of_the_smallest_elements_are_refused_within_the_memo
             "unknown field",
         ),
         (&node.etcd, "/v3/kv/txn", filled(r#"{"success":["#, "{}", "]}", 3 << 20), "request is too large"),
+        (&node.etcd, "/v3/kv/txn", filled(r#"{"success":["#, "{}", "]}", 20 << 20), "request is too large"),
     ];
     for (address, path, body, expected) in cases {
         // A node that lacks the memory for eight bodies refuses some before it has received them.

@@ -54,6 +54,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection that has ended may take to send its last bytes.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// After this pause, a client of HTTP/1 has sent all of a refused body. An idle one does not notice the end, or close.
+const LINGER_PAUSE: Duration = Duration::from_millis(500);
+
 const TOKEN: HeaderName = HeaderName::from_static("token");
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -299,9 +302,9 @@ impl Connection {
         let close = async {
             // The last bytes may tell the client what it has done wrong.
             let _ = writer.shutdown().await;
-            // A frame that arrived after the close would reset the connection, and could destroy the last responses.
-            if is_http2 && ended.is_ok() {
-                reader.discard().await;
+            // Bytes that arrived after the close would reset the connection, and could destroy the last responses.
+            if ended.is_ok() {
+                reader.discard(if is_http2 { LINGER } else { LINGER_PAUSE }).await;
             }
         };
         let _ = Box::pin(timeout(LINGER, close)).await;

@@ -3,8 +3,10 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::time::timeout;
 
 use crate::logic::etcd::authority::{PREFACE, Repair};
 use crate::net::wrong_port;
@@ -51,10 +53,10 @@ impl Reader {
         wrong_port::is_native(&self.first)
     }
 
-    /// Reads until the client closes the connection.
-    pub(super) async fn discard(&mut self) {
+    /// Reads until the client closes the connection, or sends nothing for `pause`.
+    pub(super) async fn discard(&mut self, pause: Duration) {
         let mut space = vec![0; 1024];
-        while self.reader.read(&mut space).await.is_ok_and(|length| length > 0) {}
+        while let Ok(Ok(1..)) = timeout(pause, self.reader.read(&mut space)).await {}
     }
 }
 
