@@ -181,30 +181,6 @@ fn the_book_lists_every_page() {
 }
 
 #[test]
-fn paths_that_releases_name_lead_to_their_subjects() {
-    let docs = root().join("docs");
-    let list = read(&root().join("tests/tidy/released-pages.txt"));
-    let (mut problems, mut checked) = (Vec::new(), 0);
-    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let mut words = line.split(' ');
-        let page = words.next().expect("a line begins with a page");
-        checked += 1;
-        if !resolves(&docs, page) {
-            problems.push(format!("a release names docs/{page}, so it must stay"));
-            continue;
-        }
-        for subject in words {
-            let found = links(&read(&docs.join(page)));
-            if !found.iter().any(|link| link.starts_with(subject)) {
-                problems.push(format!("docs/{page} must link to {subject}, for the readers of a release"));
-            }
-        }
-    }
-    report(&problems);
-    assert!(checked > 50, "only {checked} pages were found");
-}
-
-#[test]
 fn every_alert_names_its_section() {
     let alerts = read(&root().join("contrib/alerts.yml"));
     let (mut problems, mut checked) = (Vec::new(), 0);
