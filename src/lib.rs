@@ -126,7 +126,6 @@
 //! * `storage`: the write-ahead log and snapshots, on a real or a simulated disk.
 //! * [`mapreduce`]: reads, sorts, merges and writes the data of MapReduce jobs, and runs their functions.
 //! * `actors`: a thin actor around each state machine.
-//! * `compat`: the formats and types of earlier releases. Other layers use it only at their edges.
 //! * [`client`]: the client library.
 //! * [`rsm`]: state machines of the user, whose log is in the store. It uses the client.
 //! * [`remote`]: messages between the actors of the user, whose names are in the store. It uses the client.
@@ -149,7 +148,6 @@ pub mod actors;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod cli;
 pub mod client;
-mod compat;
 mod encoding;
 #[cfg(feature = "cli")]
 pub mod job;
@@ -169,7 +167,7 @@ pub mod rsm;
 pub mod sim;
 
 pub use client::{Client, ClientOptions};
-pub use logic::clerk::ClerkError as Error;
+pub use logic::clerk_error::ClerkError as Error;
 #[cfg(feature = "mutants")]
 pub use quorate_logic::mutants;
 #[cfg(feature = "server")]

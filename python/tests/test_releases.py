@@ -17,10 +17,6 @@ RECORDINGS = {file.parent.name: json.loads(file.read_text()) for file in sorted(
 assert RECORDINGS, "no release has recorded the package"
 
 each_release = pytest.mark.parametrize("release", list(RECORDINGS))
-# The first releases have recorded only one of their examples.
-with_all_examples = pytest.mark.parametrize(
-    "release", [release for release, recording in RECORDINGS.items() if "service" in recording["examples"]]
-)
 
 
 def example(release: str, name: str) -> str:
@@ -65,7 +61,7 @@ def test_the_cron_example_still_works(release: str) -> None:
         assert process.stdout.readline().startswith("running the job"), process.communicate()
 
 
-@with_all_examples
+@each_release
 def test_the_watch_example_still_works(release: str, db: Client) -> None:
     db.put("config/colour", "blue")
     with running(sys.executable, "-u", "-c", example(release, "watches")) as process:
@@ -73,7 +69,7 @@ def test_the_watch_example_still_works(release: str, db: Client) -> None:
         assert process.stdout.readline() == "{'config/colour': 'blue'}\n"
 
 
-@with_all_examples
+@each_release
 @pytest.mark.usefixtures("db")
 def test_the_work_queue_still_works(release: str) -> None:
     program = [sys.executable, "-c", example(release, "work_queue")]
@@ -84,7 +80,7 @@ def test_the_work_queue_still_works(release: str) -> None:
         assert worker.stdout.readline() == "working on task\n"
 
 
-@with_all_examples
+@each_release
 def test_the_service_still_works(release: str, db: Client, tmp_path: Path) -> None:
     (tmp_path / "service.py").write_text(example(release, "service"))
     with gunicorn(tmp_path, "service:create_app()") as request:
@@ -93,7 +89,7 @@ def test_the_service_still_works(release: str, db: Client, tmp_path: Path) -> No
         wait_until(lambda: request("/") == (200, "Howdy, world\n"))
 
 
-@with_all_examples
+@each_release
 def test_the_word_count_still_works(release: str, tmp_path: Path) -> None:
     job, text, output = tmp_path / "word_count.py", tmp_path / "text", tmp_path / "counts"
     job.write_text(example(release, "word_count"))

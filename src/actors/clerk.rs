@@ -489,7 +489,7 @@ impl Handler<InvokeAs> for ClerkActor {
             return;
         }
         let call = Call { id: self.callers.insert(reply, name), shard, action, deadline, fail_fast };
-        self.clerk.call_as(self.started.elapsed(), call, principal, &mut self.out);
+        self.clerk.step(self.started.elapsed(), Input::Call(call, principal), &mut self.out);
         self.carry_out(ctx);
         self.fair.handled(ctx);
     }

@@ -41,4 +41,3 @@ pub use self::{
     common::{background, caller, clock, listener, store, timings},
     shard::{applier, kv_server, log_space, observer, raft_peer, replica, restore, snapshots, store_size},
 };
-pub use crate::compat::supervision;

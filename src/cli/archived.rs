@@ -30,10 +30,9 @@ impl LineLocation {
         selection: &Selection,
         cluster: &ClusterArgs,
     ) -> Result<(LineLocation, Line), Failure> {
-        if cluster.shard.is_some() || cluster.namespace.is_some() {
+        if cluster.shard.is_some() {
             return Err(Failure::usage(
-                "--backup reads the whole keys of all shards, so it takes neither --shard nor --namespace; select \
-                 with --prefix, or with --revision SHARD:REVISIONS",
+                "--backup reads all shards, so it takes no --shard; select with --prefix, or with --revision SHARD:REVISIONS",
             ));
         }
         let archive = archive::open(path)?;

@@ -17,8 +17,6 @@ use super::kv::{ChangeCommand, Conditions, KeyArgs, OnCluster, execute, execute_
 use super::output::{Output, warn};
 use super::revisions::{Named, check_shard};
 use crate::client::{Client, key_at, without_position};
-use crate::compat::commands::Fields;
-use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
@@ -84,19 +82,11 @@ pub(super) struct Args {
     /// Apply each line separately, and stop at the first error; only lines with a common key keep their order
     #[arg(long)]
     no_atomic: bool,
-    /// How lines are quoted; scripts should choose `shell`
-    #[arg(long, value_enum, default_value = "auto")]
-    syntax: Syntax,
+    /// Names the only syntax
+    #[arg(long, value_parser = ["shell"], hide = true)]
+    syntax: Option<String>,
     #[command(flatten)]
     common: OnCluster,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Syntax {
-    /// As in a shell, unless a line is valid only in the syntax of the first release
-    Auto,
-    /// As in a shell; any other line is an error
-    Shell,
 }
 
 /// A command in the input.
@@ -127,17 +117,13 @@ impl Args {
             let (_, input) = input::open(self.file.as_deref())?;
             let (sender, lines) = mpsc::channel(WINDOW_LINES);
             // The client must keep its session alive while the input blocks.
-            std::thread::Builder::new()
-                .spawn(move || read_lines(input, self.syntax, &sender))
-                .map_err(no_thread)?;
+            std::thread::Builder::new().spawn(move || read_lines(input, &sender)).map_err(no_thread)?;
             let out = Output::new(self.common.cluster.json);
             return self.common.run(async |client| apply_lines(client, lines, out).await);
         }
-        let parsed = parse_all(&input::read(self.file.as_deref())?, self.syntax);
-        let Atomic { batch: Batch { txn, checks }, named_shards, note } =
-            parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
-        note.iter().for_each(warn);
-        if txn.is_empty() && checks.is_empty() {
+        let parsed = parse_all(&input::read(self.file.as_deref())?);
+        let Atomic { txn, named_shards } = parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
+        if txn.is_empty() {
             return Err(Failure::usage(
                 "the input has no operations; see `quorate batch --help` for the format",
             ));
@@ -155,17 +141,10 @@ impl Args {
         {
             warn("the condition of a `txn` does not hold; to get exit code 1 for that, use `check` lines");
         }
-        let mut results: Vec<Option<OpResult>> = results.into_iter().map(Some).collect();
-        checks.into_iter().for_each(|position| results.insert(position, None));
         if out.json {
-            let value =
-                |result: &Option<_>| result.as_ref().map_or(json!({"held": true}), |result| json!(result));
-            out.value(&json!({"results": results.iter().map(value).collect::<Value>()}))?;
+            out.value(&json!({"results": results}))?;
         } else {
-            results.iter().try_for_each(|result| match result {
-                Some(result) => out.result(result),
-                None => out.line("held"),
-            })?;
+            results.iter().try_for_each(|result| out.result(result))?;
         }
         out.finish()
     }
@@ -195,16 +174,14 @@ fn is_get_at(op: &Op) -> bool {
 }
 
 /// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
-fn read_lines(input: impl Read, syntax: Syntax, lines: &mpsc::Sender<Parsed>) {
+fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
     let mut command = Line::command();
     let mut last = 0;
     let send_all = || {
         for entry in Entries::new(input)? {
             let (number, line) = entry?;
             last = number;
-            let parsed = match parse_line(&mut command, &line, syntax)
-                .or_else(|problem| earlier_form(&line, syntax, problem))
-            {
+            let parsed = match parse_line(&mut command, &line) {
                 Ok(step) if step.txn.is_empty() => continue,
                 Ok(step) if step.txn.then.is_empty() => {
                     Err(Failure::usage("`check` needs an atomic batch; use --version"))
@@ -348,60 +325,42 @@ fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Fa
 /// # Errors
 /// A message for each invalid line, with its number.
 pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
-    let Atomic { batch, named_shards, .. } = parse_all(text.as_bytes(), Syntax::Auto)?;
+    let Atomic { txn, named_shards } = parse_all(text.as_bytes())?;
     if !named_shards.is_empty() {
         return Err(vec![
             "a transaction cannot check the shard of a revision; write only its number".to_owned(),
         ]);
     }
-    Ok(batch.txn)
+    Ok(txn)
 }
 
 /// All lines of an atomic batch.
 #[derive(Debug, Default)]
 struct Atomic {
-    batch: Batch,
+    txn: Txn,
     /// The keys with a `--modified SHARD:REVISION` condition, each with the named shard.
     named_shards: Vec<(Bytes, ShardId)>,
-    /// A warning if a line is ambiguous.
-    note: Option<String>,
 }
 
-fn parse_all(input: &[u8], syntax: Syntax) -> Result<Atomic, Vec<String>> {
+fn parse_all(input: &[u8]) -> Result<Atomic, Vec<String>> {
     let mut command = Line::command();
     let mut lines = Vec::new();
     let mut problems = Vec::new();
     for entry in Entries::new(input).map_err(|error| vec![error.to_string()])? {
         match entry {
-            Ok((number, line)) => lines.push((number, parse_line(&mut command, &line, syntax), line)),
+            Ok(line) => lines.push(line),
             Err(error) => problems.push(error.to_string()),
         }
     }
     if !problems.is_empty() {
         return Err(problems);
     }
-    // A batch for an earlier release is translated as a whole, because its lines depend on each other.
-    if syntax == Syntax::Auto
-        && let Some((invalid, ..)) = lines.iter().find(|(_, parsed, _)| parsed.is_err())
-        && let Some(batch) = translate(lines.iter().map(|(.., line)| line.as_str()))
-    {
-        let differs = |line: &str, step: &Step| translate([line]).is_some_and(|old| old.txn != step.txn);
-        let ambiguous =
-            lines.iter().find(|(_, parsed, line)| parsed.as_ref().is_ok_and(|step| differs(line, step)));
-        let note = ambiguous.map(|(number, ..)| {
-            format!(
-                "line {invalid} has the syntax of an earlier release, so line {number} is not quoted as in a shell, \
-                 and is stored with its quotes; quote line {invalid} as in a shell, and add `--syntax shell`"
-            )
-        });
-        return Ok(Atomic { batch, note, ..Atomic::default() });
-    }
     let mut all = Atomic::default();
-    for (number, parsed, line) in lines {
-        match parsed.or_else(|problem| earlier_form(&line, syntax, problem)) {
+    for (number, line) in lines {
+        match parse_line(&mut command, &line) {
             Ok(Step { txn, named_shard, .. }) => {
-                all.batch.txn.compare.extend(txn.compare);
-                all.batch.txn.then.extend(txn.then);
+                all.txn.compare.extend(txn.compare);
+                all.txn.then.extend(txn.then);
                 all.named_shards.extend(named_shard);
             }
             Err(problem) => problems.push(format!("line {number}: {problem}")),
@@ -410,20 +369,12 @@ fn parse_all(input: &[u8], syntax: Syntax) -> Result<Atomic, Vec<String>> {
     if problems.is_empty() { Ok(all) } else { Err(problems) }
 }
 
-/// Parses a line that has a problem today in the syntax of earlier releases.
-fn earlier_form(line: &str, syntax: Syntax, problem: Failure) -> Result<Step, Failure> {
-    translate([line])
-        .filter(|_| syntax == Syntax::Auto)
-        .map(|batch| Step { txn: batch.txn, ..Step::default() })
-        .ok_or(problem)
-}
-
 /// Parses a command or a JSON object.
-fn parse_line(command: &mut clap::Command, line: &str, syntax: Syntax) -> Result<Step, Failure> {
+fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, Failure> {
     if line.starts_with('{') {
         return parse_json(line);
     }
-    if syntax == Syntax::Shell && has_dollar_quotes(line) {
+    if has_dollar_quotes(line) {
         return Err(Failure::usage("$'...' is not supported; write this operation in JSON, or use --hex"));
     }
     parse_command(command, line.trim_end())
@@ -444,7 +395,12 @@ fn parse_json(line: &str) -> Result<Step, Failure> {
     if !object.contains_key("key") {
         return Ok(step(vec![serde_json::from_value(object.into()).map_err(problem)?], false));
     }
-    Fields::remove_from(&mut object);
+    // The exports of 0.8.0 repeat hexadecimal bytes in a second field.
+    for (field, copy) in [("key", "key_hex"), ("value", "value_hex")] {
+        if object.get(field).and_then(|bytes| bytes.get("hex")) == object.get(copy) {
+            object.remove(copy);
+        }
+    }
     if let Some(unknown) = object.keys().find(|field| !FIELDS.contains(&field.as_str())) {
         return Err(Failure::usage(format!("unknown field {unknown:?}; a record has {}", FIELDS.join(", "))));
     }
@@ -550,6 +506,13 @@ mod tests {
             Compare::version("other", 0),
         ];
         assert_eq!(parse(text), Ok(Txn { compare, then, or_else: Vec::new() }));
+    }
+
+    #[test]
+    fn an_export_may_repeat_its_bytes() {
+        let line = |copy| format!(r#"{{"key": {{"hex": "6b"}}, "key_hex": "{copy}", "value": "v"}}"#);
+        assert_eq!(parse(&line("6b")).map(|txn| txn.then), Ok(vec![put("k", "v", Lifetime::Forever)]));
+        assert!(parse(&line("6c")).is_err());
     }
 
     #[test]

@@ -58,9 +58,6 @@ pub(super) struct ClusterArgs {
     /// Send requests to this shard [default: the shard of the key]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) shard: Option<u32>,
-    /// Add this to every key, and show only the keys that have it
-    #[arg(long, global = true, value_name = "PREFIX", hide = true)]
-    pub(super) namespace: Option<String>,
     /// Write without a session: saves a round trip, but a lost answer leaves the result unknown
     #[arg(long, global = true)]
     pub(super) stateless: bool,
@@ -172,7 +169,6 @@ impl ClusterArgs {
             ("endpoints", Some(each_endpoint(&self.endpoints).join(",")).filter(|list| !list.is_empty())),
             ("config", self.config.as_ref().map(path)),
             ("certificates", self.certificates.as_ref().map(path)),
-            ("namespace", self.namespace.clone()),
             ("shard", self.shard.map(|shard| shard.to_string())),
         ];
         options.into_iter().filter_map(|(name, value)| Some(option(name, &value?))).collect()
@@ -210,9 +206,6 @@ impl ClusterArgs {
             let mut client = target.client(self.timeout, self.stateless).await?.keeping_receipts();
             if let Some(shard) = self.shard {
                 client = client.with_shard(ShardId(shard));
-            }
-            if let Some(prefix) = &self.namespace {
-                client = client.with_key_prefix(prefix.as_str());
             }
             let mut result = work(client.clone()).await;
             if let Err(failure) = &mut result {
@@ -257,7 +250,6 @@ mod tests {
             certificates: None,
             timeout: Duration::from_secs(5),
             shard: None,
-            namespace: None,
             stateless: false,
             json: false,
         }

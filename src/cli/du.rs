@@ -72,8 +72,7 @@ impl Args {
                 )),
                 error => error,
             })?;
-            let is_whole = !has_prefix && self.cluster.namespace.is_none();
-            Ok((sizes, if is_whole { store_bytes(client, &self.cluster).await } else { None }))
+            Ok((sizes, if has_prefix { None } else { store_bytes(client, &self.cluster).await }))
         })?;
         if has_prefix && sizes.total.keys == 0 {
             warn(

@@ -260,7 +260,6 @@ impl Args {
             command.env(OUTER_FENCES_VARIABLE, outer_fences.join("\n"));
         }
         command.env(TOKEN_VARIABLE, guard.token().to_string());
-        command.envs(crate::compat::commands::lock_variables(&self.name, guard.token()));
         command.env(ENDPOINTS_VARIABLE, target.endpoints.join(","));
         if let Some(certificates) = &target.certificates {
             command.env(CERTIFICATES_VARIABLE, certificates);

@@ -91,7 +91,6 @@ pub use self::{
     familiar_forms::{OTHER_NAMES, rewrite},
     overview::GROUPS,
 };
-use crate::compat::commands::{self, Translation};
 use crate::node::exit::{self, Failure};
 use crate::node::process::{journal, logging, notify};
 
@@ -213,17 +212,15 @@ enum Command {
 /// Parses the arguments of the process and runs the command.
 pub fn main() -> ExitCode {
     let mut words = std::env::args_os();
-    let (cli, translation) = match parse(words.next().unwrap_or_default(), words) {
+    let (cli, words) = match parse(words.next().unwrap_or_default(), words) {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(handle_parse_error(&error)),
     };
-    translation.notes.iter().for_each(output::warn);
     if matches!(cli.command, Command::History(_) | Command::Undo(_)) {
-        for (name, time, _) in familiar_forms::time_options(&translation.words) {
+        for (name, time, _) in familiar_forms::time_options(&words) {
             times::explain_local(name, time);
         }
     }
-    output::OLD_FIELDS.get_or_init(|| translation.fields);
     let serves = cli.command.serves();
     let outcome = init::run_as_init().unwrap_or_else(|| cli.command.run());
     logging::flush();
@@ -234,17 +231,17 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// Parses a command line of this release or an earlier one.
+/// Parses a command line. Also returns its words, with familiar forms rewritten.
 fn parse(
     program: OsString,
     words: impl Iterator<Item = OsString>,
-) -> Result<(Cli, Translation), clap::Error> {
+) -> Result<(Cli, Vec<OsString>), clap::Error> {
     let definition = definition();
     let words = mr::hadoop::complete(&program, etcd::complete(&program, words));
-    let translation = commands::translate(familiar_forms::rewrite(&definition, words.into_iter().collect()));
-    let matches = definition.try_get_matches_from(std::iter::once(&program).chain(&translation.words));
-    let matches = matches.map_err(|error| familiar_forms::suggest(&translation.words, error))?;
-    Ok((Cli::from_arg_matches(&matches)?, translation))
+    let words = familiar_forms::rewrite(&definition, words.into_iter().collect());
+    let matches = definition.try_get_matches_from(std::iter::once(&program).chain(&words));
+    let matches = matches.map_err(|error| familiar_forms::suggest(&words, error))?;
+    Ok((Cli::from_arg_matches(&matches)?, words))
 }
 
 /// Returns the definition of the command line.

@@ -2,21 +2,16 @@
 
 use std::io::{self, IsTerminal, StdoutLock, Write};
 use std::path::Path;
-use std::sync::OnceLock;
 
 use serde::Serialize;
 use serde_json::Value;
 use tracing::Level;
 
 use super::text::{Keep, counted, escape, printable};
-use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
 use crate::node::platform::sandbox;
 use crate::node::process::journal;
-
-/// The fields that earlier releases had in the JSON output of the running command.
-pub(super) static OLD_FIELDS: OnceLock<Fields> = OnceLock::new();
 
 /// Standard output, locked and buffered.
 pub(super) struct Output {
@@ -47,7 +42,7 @@ impl Output {
     /// Writes a value as one line of JSON.
     pub(super) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), Failure> {
         let line = serde_json::to_string(value).expect("plain data can be serialized");
-        self.line(printable_json(OLD_FIELDS.get().unwrap_or(&Fields::None).add_to(line)))
+        self.line(printable_json(line))
     }
 
     /// Writes the result of an operation.

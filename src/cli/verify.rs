@@ -9,7 +9,6 @@ use super::input;
 use super::output;
 use super::progress::Progress;
 use super::text::{Keep, counted, escape};
-use crate::compat;
 use crate::logic::kv::quoted;
 use crate::logic::verify::{DEFAULT_BUDGET, History, Operation, Report, Violation};
 use crate::node::exit::{self, Failure};
@@ -90,9 +89,7 @@ impl Args {
 
 fn add(history: &mut History, number: usize, text: &str) -> Result<(), TextError> {
     let invalid = |cause| TextError::Line { number, cause };
-    let operation = serde_json::from_str::<Operation>(text)
-        .or_else(|error| compat::commands::history::translate(text).unwrap_or(Err(error.into())))
-        .map_err(|error| invalid(error.to_string()))?;
+    let operation = serde_json::from_str::<Operation>(text).map_err(|error| invalid(error.to_string()))?;
     history.add(number as u64, operation).map_err(invalid)
 }
 

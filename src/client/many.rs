@@ -37,7 +37,7 @@ impl Client {
         let mut records = vec![None; keys.len()];
         let mut by_shard: BTreeMap<ShardId, (Vec<usize>, Vec<Bytes>)> = BTreeMap::new();
         for (position, key) in keys.into_iter().enumerate() {
-            let shard = self.shard.unwrap_or_else(|| sharding.shard_of(&self.key_in_store(key.clone())));
+            let shard = self.shard.unwrap_or_else(|| sharding.shard_of(&key));
             let (positions, keys) = by_shard.entry(shard).or_default();
             positions.push(position);
             keys.push(key);

@@ -137,7 +137,6 @@ mod moment;
 pub(crate) mod named;
 mod once;
 mod pages;
-mod prefix;
 mod receipt;
 mod removal;
 mod runtime;
@@ -214,7 +213,7 @@ use crate::net::{NetSettings, token_file};
 #[doc(inline)]
 pub use crate::{
     logic::access::Token,
-    logic::clerk::ClerkError as Error,
+    logic::clerk_error::ClerkError as Error,
     logic::ids::{NodeId, ShardId},
     logic::kv::Sharding,
     logic::kv::op::{
@@ -313,7 +312,6 @@ pub struct Client {
     fence: Option<Arc<Fence>>,
     /// Whether calls on a range are atomic across shards.
     is_atomic: bool,
-    key_prefix: Option<prefix::KeyPrefix>,
     /// The node that answers stale reads. `None`: any node.
     node: Option<NodeId>,
     /// Set if the client keeps receipts.
@@ -401,7 +399,6 @@ impl Client {
             consistency: Consistency::Linearizable,
             fence: None,
             is_atomic: false,
-            key_prefix: None,
             node: None,
             unsettled: None,
             own_keys: Some(Arc::default()),
@@ -510,10 +507,7 @@ impl Client {
     }
 
     /// Makes a call. With a stamp, it is not part of the session of this client.
-    async fn call_with(&self, mut action: Action, stamp: Option<Stamp>) -> Result<Answer, ClerkError> {
-        if let Some(prefix) = &self.key_prefix {
-            prefix.add_to(&mut action);
-        }
+    async fn call_with(&self, action: Action, stamp: Option<Stamp>) -> Result<Answer, ClerkError> {
         let effect = action.has_effect();
         let (reply, result) = oneshot::channel();
         let Client { shard, deadline, fail_fast, .. } = *self;
@@ -534,12 +528,7 @@ impl Client {
             return Err(ClerkError::Unavailable("the client is restarting; try again".to_owned()));
         }
         match result.await {
-            Ok(mut outcome) => {
-                if let (Some(prefix), Ok(Answer::Kv(reply))) = (&self.key_prefix, &mut outcome) {
-                    prefix.remove_from(&mut reply.result);
-                }
-                outcome
-            }
+            Ok(outcome) => outcome,
             Err(_) if effect => Err(ClerkError::Maybe),
             Err(_) => Err(ClerkError::Unavailable("the client was restarted; try again".to_owned())),
         }

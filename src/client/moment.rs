@@ -38,7 +38,7 @@ impl Client {
 
     /// Returns the revisions of all shards at one moment.
     pub(crate) async fn moment_of_cluster(&self) -> Result<Moment, ClerkError> {
-        Client { shard: None, key_prefix: None, ..self.clone() }.take_moment(&Range::default()).await
+        Client { shard: None, ..self.clone() }.take_moment(&Range::default()).await
     }
 
     pub(crate) async fn take_moment(&self, range: &Range) -> Result<Moment, ClerkError> {

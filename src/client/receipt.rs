@@ -80,12 +80,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn receipt_for(&self, command: &Command) -> Result<Receipt, ClerkError> {
-        let mut action = Action::Write(command.clone());
-        if let Some(prefix) = &self.key_prefix {
-            prefix.add_to(&mut action);
-        }
-        let Action::Write(command) = action else { unreachable!("a prefix keeps the kind of a call") };
-        let shard = self.shard.or(self.sharding().await?.shard_of_command(&command)?);
+        let shard = self.shard.or(self.sharding().await?.shard_of_command(command)?);
         let opened = Client { shard, ..self.clone() }.write(Command::Grant { ttl_ms: 0, window: 1 }).await?;
         Ok(Receipt { session: kv::lease(opened)?.id, seq: 1 })
     }

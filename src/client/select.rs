@@ -74,16 +74,12 @@ impl Client {
             return Ok(vec![shard]);
         }
         let sharding = self.sharding().await?;
-        let mut op = op.clone();
-        if let Some(prefix) = &self.key_prefix {
-            prefix.add_to_op(&mut op);
-        }
-        Ok(sharding.shard_of_read(&op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]))
+        Ok(sharding.shard_of_read(op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]))
     }
 
     /// Like [`shards_of_range`](Self::shards_of_range). Rejects a selection whose result would be misleading.
     async fn shards_of_select(&self, select: &Select) -> Result<Vec<ShardId>, ClerkError> {
-        if self.key_prefix.is_none() && select.range.start.starts_with(RESERVED_KEYS.as_bytes()) {
+        if select.range.start.starts_with(RESERVED_KEYS.as_bytes()) {
             return Err(ClerkError::Invalid(format!(
                 "keys that start with {RESERVED_KEYS} have no history, and cannot be counted or sorted; read them \
                  without these options"

@@ -3,7 +3,6 @@
 //! This module only re-exports them. Most are in the crate [`quorate_logic`], whose documentation gives the reading
 //! order and the rules for all. The others are:
 //!
-//! * [`clerk`]: the client. It finds the leader, retries, and classifies failures.
 //! * `etcd`: translates etcd's API to the operations of the store. It is in the crate `quorate-etcd`.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`restart`]: restart intensity and back-off.
@@ -28,5 +27,3 @@ pub use quorate_logic::{clients, comparison, health, integrity, notation, termin
 pub(crate) use quorate_logic::{divergence, invariants, is_default, leadership, until_multiple};
 #[doc(inline)]
 pub use quorate_mapreduce::logic as mapreduce;
-
-pub use crate::compat::clerk;

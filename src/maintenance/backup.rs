@@ -98,7 +98,7 @@ pub enum BackupError {
 impl Summary {
     /// Logs the warnings, and returns the number of keys.
     fn logged(self) -> u64 {
-        self.warnings.iter().for_each(|warning| tracing::warn!(target: "quorate::node::backup", "{warning}"));
+        self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         self.keys
     }
 }
@@ -577,7 +577,7 @@ pub(crate) async fn restore_stream(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let reader = Reader::new(from)?;
-    if is_loaded(client, &reader, options)? {
+    if is_loaded(&reader, options)? {
         loading::restore_stream(client, reader, options, progress).await
     } else {
         restore_with_puts(client, reader, options, progress).await
@@ -606,7 +606,7 @@ pub(crate) async fn plan_restore<'a>(
         return Err(BackupError::Refused(layout::HAS_NAMES.to_owned()));
     }
     let reader = Reader::new(from)?;
-    if !is_loaded(client, &reader, options)? {
+    if !is_loaded(&reader, options)? {
         return Ok(Planned { client, options, load: None, summary: plan_puts(client, reader).await? });
     }
     let mut load = Restore::plan(client, reader, contents, options).await?;
@@ -630,15 +630,13 @@ impl Planned<'_> {
 }
 
 /// Whether a backup is restored with a load, and not with ordinary puts.
-fn is_loaded(client: &Client, reader: &Reader<'_>, options: &Options) -> Result<bool, BackupError> {
-    // A load would not add the prefix.
-    let is_loaded = reader.has_revisions && !client.has_key_prefix();
-    if !is_loaded && options.port_move.is_some() {
+fn is_loaded(reader: &Reader<'_>, options: &Options) -> Result<bool, BackupError> {
+    if !reader.has_revisions && options.port_move.is_some() {
         return Err(BackupError::Refused(
             "--port needs a backup with revisions, of format 3 or later".to_owned(),
         ));
     }
-    Ok(is_loaded)
+    Ok(reader.has_revisions)
 }
 
 /// Plans a restore with ordinary puts.
@@ -646,7 +644,6 @@ async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, B
     let map = client.await_cluster().await?;
     // In the other cases, `prepare` finds the keys before anything is written.
     if map.level >= HISTORY
-        && !client.has_key_prefix()
         && let Some(status) = client.load_statuses().await?.into_iter().find(load::is_occupied)
         && !is_restoring(client).await
     {
@@ -656,10 +653,7 @@ async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, B
     let mut keys = 0;
     while let Some(part) = reader.next()? {
         for SavedKey(key, value, _) in saved_keys(part)? {
-            plan.add_record(
-                &Record { key: client.key_in_store(key), value, version: 1, ..Record::default() },
-                0,
-            );
+            plan.add_record(&Record { key, value, version: 1, ..Record::default() }, 0);
             keys += 1;
         }
     }

@@ -13,9 +13,6 @@ use crate::node::platform::environment::NodeFiles;
 use crate::node::platform::identity::RealFiles;
 use crate::storage::{create_durably, replace_file};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::force";
-
 /// The file in etcd's data directory.
 const USED_FILE: &str = "force-new-cluster-used";
 const USED_TEXT: &str = "While this file exists, --force-new-cluster has no effect.\n";
@@ -33,7 +30,6 @@ pub(crate) fn apply(is_set: bool, data_dir: &Path, dir: &Path) -> Result<(), Fai
     }
     if used.exists() {
         tracing::warn!(
-            target: LOG,
             "--force-new-cluster is ignored, because it was set at the last start, too; remove it. To recover again, \
              delete {} first",
             used.display()
@@ -45,7 +41,6 @@ pub(crate) fn apply(is_set: bool, data_dir: &Path, dir: &Path) -> Result<(), Fai
     if map.is_some_and(|map| map.members().count() > 1 || map.recovery != 0) {
         Recovery::open(dir)?.forgetting_others().execute()?;
         tracing::warn!(
-            target: LOG,
             "--force-new-cluster has made this the only member. Writes that it had not received are lost. Empty the \
              data directories of the others before you add them again"
         );

@@ -34,9 +34,6 @@ use crate::node::process::member::Bootstrap;
 use crate::node::process::notify;
 use crate::node::process::run::unless_stopped;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::takeover";
-
 /// The refusal of `--force-new-cluster` on the files of etcd.
 pub(crate) const FORCED_TOO_EARLY: &str = "--force-new-cluster needs a directory that Quorate has taken over. To \
     continue with this member alone, start etcd with the flag, stop it, and start this program without the flag";
@@ -89,12 +86,12 @@ async fn take_over(
     files: Files,
     transport: &Arc<dyn Transport>,
 ) -> Result<(), Failure> {
-    tracing::info!(target: LOG, "reading the data of etcd in {}", files.member.display());
+    tracing::info!("reading the data of etcd in {}", files.member.display());
     notify::working("reading the data of etcd");
     let reading = files.clone();
     let data = blocking(move || reading.read()).await?;
     for warning in &data.warnings {
-        tracing::warn!(target: LOG, "{warning}");
+        tracing::warn!("{warning}");
     }
     // Afterwards, etcd could not start to delete keys.
     Sizing::before_first_start(config.clone())?.check_store(data.machine.stats().bytes)?;

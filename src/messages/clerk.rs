@@ -28,7 +28,7 @@ pub struct Invoke {
     pub action: Action,
     /// The timeout of the call; `None`: wait forever.
     pub deadline: Option<Duration>,
-    /// As in [`Call`](crate::logic::clerk::Call).
+    /// As in the `Call` of the clerk's core.
     pub fail_fast: bool,
     /// Receives the result.
     pub reply: oneshot::Sender<Outcome>,

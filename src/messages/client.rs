@@ -93,7 +93,7 @@ pub enum Answer {
     Admin(Box<AdminReply>),
     /// To a MapReduce request.
     MapReduce(MapReduceReply),
-    /// Never sent: the clerk returns this for a rejection that [`ClerkError`](crate::logic::clerk::ClerkError) has no
+    /// Never sent: the clerk returns this for a rejection that [`ClerkError`](crate::logic::clerk_error::ClerkError) has no
     /// variant for. Only requests of feature level [`HISTORY`](crate::logic::features::HISTORY) get one.
     #[serde(skip)]
     Rejected(KvError),
@@ -127,7 +127,7 @@ pub enum ServerError {
     },
     /// Leadership was lost before the command committed: it may or may not take effect.
     /// With a session, retry: the command takes effect once. Without one, report
-    /// [`ClerkError::Maybe`](crate::logic::clerk::ClerkError::Maybe).
+    /// [`ClerkError::Maybe`](crate::logic::clerk_error::ClerkError::Maybe).
     #[error("leadership was lost before the command committed; it may or may not take effect")]
     Unknown,
     /// Not executed: the node does not host the shard.

@@ -32,7 +32,8 @@
 pub mod admin;
 #[cfg(feature = "server")]
 pub(crate) mod backup;
-pub(crate) mod call;
+#[doc(hidden)]
+pub mod call;
 pub(crate) mod clerk;
 pub mod client;
 pub(crate) mod decoded;

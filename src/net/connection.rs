@@ -22,7 +22,6 @@ use super::server::budget::{Budget, Share};
 use super::server::intake::{Intake, Taken};
 use super::settings::NetSettings;
 use super::traffic::Traffic;
-use super::translator::Translator;
 use super::transport::Stream;
 use super::writer::Writer;
 use crate::logic::access::Login;
@@ -67,8 +66,6 @@ pub struct Connection {
     pub(super) budget: Option<Arc<Budget>>,
     /// Decodes the frames of a client.
     pub(super) intake: Option<Intake>,
-    /// Translates the frames of a client that are not packets.
-    pub(super) translator: Option<Box<dyn Translator>>,
     /// Where to count the traffic with a node.
     pub(super) traffic: Option<Arc<Traffic>>,
     /// Where to count the bytes that a node sends over all its connections.
@@ -149,7 +146,6 @@ impl Connection {
             authentication: Authentication::Known,
             budget: None,
             intake: None,
-            translator: None,
             traffic: None,
             load: None,
             is_shared: false,
@@ -186,24 +182,12 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection {
-            peer,
-            stream,
-            buffer,
-            settings,
-            translator,
-            budget,
-            intake,
-            traffic,
-            load,
-            is_shared,
-            ..
-        } = self;
+        let Connection { peer, stream, buffer, settings, budget, intake, traffic, load, is_shared, .. } =
+            self;
         let shared = &Shared {
             codec: Codec::new(settings.max_frame),
             settings,
             outbound,
-            translator,
             traffic,
             load,
             is_shared,
@@ -243,7 +227,6 @@ pub(super) struct Shared<'a> {
     pub(super) codec: Codec,
     pub(super) settings: NetSettings,
     pub(super) outbound: &'a Outbound,
-    pub(super) translator: Option<Box<dyn Translator>>,
     pub(super) traffic: Option<Arc<Traffic>>,
     pub(super) load: Option<Arc<AtomicU64>>,
     pub(super) is_shared: bool,
@@ -354,22 +337,19 @@ impl Reader<'_> {
     /// Returns the packet in a frame, or `None` if it is a request that was refused.
     fn decode_frame(&self, frame: &[u8]) -> Result<Option<Packet>, CodecError> {
         let Some(intake) = &self.intake else { return Ok(Some(encoding::read(frame)?)) };
-        let Shared { translator, outbound, .. } = self.shared;
-        let refusal = match intake.take(frame, self.frame.is_some()) {
-            Ok(Taken::Packet(packet)) => return Ok(Some(packet)),
-            Ok(Taken::Large(request, share)) => {
+        let outbound = self.shared.outbound;
+        Ok(match intake.take(frame, self.frame.is_some())? {
+            Taken::Packet(packet) => Some(packet),
+            Taken::Large(request, share) => {
                 outbound.hold(request.id, share);
-                return Ok(Some(request.into()));
+                Some(request.into())
             }
-            Ok(Taken::Refused(response)) => response,
-            Err(error) => match translator.as_ref().and_then(|it| it.decode(frame)).ok_or(error)? {
-                Ok(request) => return Ok(Some(request.into())),
-                Err(response) => response,
-            },
-        };
-        // If the queue is full of unread responses, the connection closes itself.
-        let _ = outbound.try_send(refusal);
-        Ok(None)
+            Taken::Refused(response) => {
+                // If the queue is full of unread responses, the connection closes itself.
+                let _ = outbound.try_send(response);
+                None
+            }
+        })
     }
 
     /// Returns the length of the frame that is arriving, without its header.

@@ -12,7 +12,6 @@ use super::log_limiter::LogLimiter;
 use super::server::clients::{ConnectionUsage, SharedLimits};
 use super::settings::NetSettings;
 use super::transport::{Acceptor, Arrival, Transport};
-pub use crate::compat::listener::Accepted;
 use crate::logic::clients::{Resource, Scope};
 
 /// The number of connections accepted beyond the limit, only to refuse them with a reason.
@@ -82,8 +81,10 @@ impl Slots {
 }
 
 /// An accepted connection before its handshake.
-pub(crate) struct NewConnection {
-    pub(crate) arrival: Arrival,
+#[derive(Debug)]
+pub struct NewConnection {
+    /// The byte stream.
+    pub arrival: Arrival,
     /// The connection limit if it is exceeded, so that this connection must be refused.
     pub(crate) over_limit: Option<usize>,
     /// Whether this is one of the first `RESERVE_SLOTS` connections beyond the limit.
@@ -155,7 +156,7 @@ impl Listener {
 
     /// Accepts connections until the future is dropped, and passes each to `on`. `on` is called on the current thread
     /// and must not block.
-    pub(crate) async fn accept_all(mut self, mut on: impl FnMut(NewConnection)) -> Infallible {
+    pub async fn accept_all(mut self, mut on: impl FnMut(NewConnection)) -> Infallible {
         let log = LogLimiter::default();
         loop {
             match self.acceptor.accept_with_admission().await {

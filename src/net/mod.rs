@@ -50,7 +50,6 @@ mod settings;
 pub mod tls;
 pub(crate) mod token_file;
 pub(crate) mod traffic;
-pub(crate) mod translator;
 pub mod transport;
 #[cfg(unix)]
 pub(crate) mod unix;
@@ -67,6 +66,3 @@ pub use server::fuzz::admit_request;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use server::{router, serve};
 pub use settings::NetSettings;
-
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use crate::compat::gate;

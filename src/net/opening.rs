@@ -25,7 +25,6 @@ use super::server::{healing, late_member, relay};
 use super::settings::NetSettings;
 use super::tls;
 use super::transport::{Arrival, Security, Stream, Transport};
-pub use crate::compat::listener::accept;
 use crate::logic::access::Token;
 use crate::logic::features::HEALING;
 use crate::logic::ids::NodeId;
@@ -272,7 +271,7 @@ async fn greet(
 ///
 /// # Errors
 /// When the dialler was refused, or the handshake timed out.
-pub(crate) async fn accept_arrival(
+pub async fn accept_arrival(
     arrival: Arrival,
     over_limit: Option<usize>,
     router: &Router,

@@ -127,12 +127,11 @@ impl<'a> Writer<'a> {
 
     /// Encodes packets until the buffer holds a full batch.
     fn encode(&mut self) {
-        let Shared { codec, settings, translator, .. } = self.shared;
+        let Shared { codec, settings, .. } = self.shared;
         while self.buffer.len() < settings.write_batch
             && let Some((packet, cost)) = self.batch.pop_front()
         {
-            let is_translated = translator.as_ref().is_some_and(|it| it.encode(&packet, &mut self.buffer));
-            if !is_translated && let Err(error) = codec.encode(&packet, &mut self.buffer) {
+            if let Err(error) = codec.encode(&packet, &mut self.buffer) {
                 // The queue refuses packets whose cost exceeds the maximum frame size, so the cost was too low.
                 tracing::error!(%error, "cannot encode packet; dropping it");
             }

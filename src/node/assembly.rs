@@ -53,7 +53,6 @@ use crate::actors::common::store::LocalStore;
 use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::kv_server::BatchGroup;
-use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
 use crate::logic::features::HEALING;
 use crate::logic::founding::Founding;
@@ -87,7 +86,7 @@ const ROOT: &str = "node";
 pub struct Node {
     root: TreeRef,
     shared: Arc<Shared>,
-    registry: Arc<compat::supervision::Registry>,
+    registry: Arc<Registry>,
     shards: Vec<ShardPorts>,
     etcd_ports: Vec<OpenPort>,
     failures: UnboundedReceiver<Failure>,
@@ -165,8 +164,7 @@ impl Node {
         let (storage, close_log, recovered) =
             Storage::open(&config, id, segment_bytes, environment, &*files, &timings, fatal_errors.clone())?;
         let registry = Registry::new(environment.random());
-        let public_registry = compat::supervision::Registry::wrap(&registry);
-        let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
+        let watchdog = environment.start_watchdog(&config, &registry).map_err(no_thread)?;
         let process = environment.random();
         let thread = |name| environment.background(name).map_err(no_thread);
         let disk_watch = thread("disk-use")?;
@@ -222,7 +220,7 @@ impl Node {
             threads: Threads::start(config.runtime.arbiters, processors, config.cluster.shards),
             config,
             fatal_errors,
-            registry,
+            registry: registry.clone(),
             router,
             host: ActorSlot::new("host"),
             host_state: Arc::new(host_state),
@@ -256,7 +254,7 @@ impl Node {
         let mut node = Node {
             root,
             shared,
-            registry: public_registry,
+            registry,
             shards,
             etcd_ports,
             failures,
@@ -277,7 +275,7 @@ impl Node {
     }
 
     /// The registry of the node's actors, with their states and injected faults.
-    pub fn registry(&self) -> &Arc<compat::supervision::Registry> {
+    pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
     }
 
@@ -400,9 +398,9 @@ fn assemble(
                 files.write_map_and_catalog(map, &router.catalog()).map_err(|error| error.to_string())
             })
         },
-        replicas: compat::supervision::SupervisorRef::wrap(root.handle()),
+        replicas: root.handle(),
         assemble: replica,
-        links: compat::supervision::SupervisorRef::wrap(links.handle()),
+        links: links.handle(),
         link: {
             let shared = shared.clone();
             Arc::new(move |node| link(&shared, &alarms, seed, node))
@@ -559,7 +557,7 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
         node: shared.node,
         level: config.internal.level,
         clock: shared.clock.clone(),
-        registry: compat::supervision::Registry::wrap(&shared.registry),
+        registry: shared.registry.clone(),
         root: ROOT.to_owned(),
         shards: ports.to_vec(),
         host_state: shared.host_state.clone(),

@@ -60,9 +60,6 @@ use crate::node::assembly::shared::Shared;
 use crate::node::config::{HttpApi, settings};
 use crate::node::exit::Failure;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::http";
-
 /// The name of the port in warnings and metrics.
 const PORT: &str = "http";
 
@@ -238,14 +235,13 @@ async fn serve(
     let Arrival { remote, opening } = arrival;
     let refuse = |reason: &str| {
         if let Some(repeats) = log.admit_as("handshake", reason) {
-            tracing::warn!(target: LOG, %remote, reason, repeats, "refused an HTTP connection");
+            tracing::warn!(%remote, reason, repeats, "refused an HTTP connection");
         }
     };
     if room == Room::Brief
         && let Some(repeats) = log.admit("full")
     {
         tracing::warn!(
-            target: LOG,
             %remote,
             repeats,
             "all HTTP connections are in use; new ones serve only health checks and metrics"
@@ -373,7 +369,7 @@ async fn authenticate(
         return next.run(request).await;
     }
     if let Some(repeats) = state.log.admit("token") {
-        tracing::warn!(target: LOG, repeats, "refused an HTTP request without a valid token");
+        tracing::warn!(repeats, "refused an HTTP request without a valid token");
     }
     let text = "Authentication required: give the name and password of a user, or a token as the password with any \
                 name, or as a bearer token.\n";

@@ -21,7 +21,6 @@ use super::watch::Watch;
 use crate::actors::cluster::admin::PeerLinkFaults;
 use crate::actors::shard::observer::ObserverHandle;
 use crate::client::{Client, ClientOptions};
-use crate::compat;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterChange, ClusterMap, all_shards};
 use crate::logic::features::Level;
@@ -366,7 +365,7 @@ impl Cluster {
                 let failure = match Node::start_in(&*machine, &config, node).await {
                     Err(failure) => failure,
                     Ok(mut running) => {
-                        let registry = running.registry().inner().clone();
+                        let registry = running.registry().clone();
                         *state.borrow_mut() =
                             ProcessState::Up(registry, running.link_faults(), running.router());
                         let failure = tokio::select! {
@@ -472,13 +471,7 @@ impl Cluster {
     }
 
     /// The actor registry of a node, to inject panics and stalls; `None` while the node is not up.
-    pub fn registry(&self, node: NodeId) -> Option<Arc<compat::supervision::Registry>> {
-        self.actors(node).as_ref().map(compat::supervision::Registry::wrap)
-    }
-
-    /// Like [`registry`](Self::registry), with the type of the supervision crate.
-    #[doc(hidden)]
-    pub fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
+    pub fn registry(&self, node: NodeId) -> Option<Arc<Registry>> {
         let ProcessState::Up(registry, ..) = self.state(node)? else { return None };
         Some(registry)
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use actix_supervision::Registry;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -20,7 +21,6 @@ use super::disk::{DiskLatency, run_log};
 use crate::actors::common::background::{Background, Job, perform};
 use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
-use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::NewerMembers;
 use crate::logic::ids::NodeId;
@@ -260,7 +260,7 @@ impl Environment for Machine {
         Ok(Background::queue(move |job| drop(jobs.send(job))))
     }
 
-    fn start_watchdog(&self, _: &Config, _: &Arc<compat::supervision::Registry>) -> io::Result<Box<dyn Any>> {
+    fn start_watchdog(&self, _: &Config, _: &Arc<Registry>) -> io::Result<Box<dyn Any>> {
         // No thread is ever blocked here: hangs are simulated as frozen processes and stalled actors.
         Ok(Box::new(()))
     }

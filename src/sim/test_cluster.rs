@@ -254,7 +254,7 @@ impl TestCluster {
     /// If the node is down, or has no such actor. The message lists the actors that it has.
     pub async fn crash_actor(&self, node: NodeId, path: &str) {
         self.check(node);
-        let registry = self.run(async move |cluster| cluster.actors(node)).await;
+        let registry = self.run(async move |cluster| cluster.registry(node)).await;
         let registry = registry.unwrap_or_else(|| panic!("node {node} is not running"));
         let text = format!("node {node} has a panic in its actor {path}");
         self.run(async move |cluster| cluster.watch().fault(Who::Node(node), text)).await;

@@ -661,7 +661,6 @@ fn options_that_do_not_fit_an_archive_are_refused() {
         ("backup b/ --follow --stale", "--stale"),
         ("backup b/ --follow --list", "--list"),
         ("backup b/ --follow --shard 1", "leave out --shard"),
-        ("backup b/ --follow --namespace app/", "leave out --namespace"),
         ("backup b/ --follow --interval 0s", "between 10ms and 1h"),
         ("backup b/ --follow --keep-for 0s", "at least 1s"),
         ("backup b/ --follow --keep-for 7", "--keep-for"),

@@ -174,9 +174,11 @@ fn commands_warn_of_what_a_script_would_not_expect() {
     let cluster = Cluster::start(1, SMALL);
     let mixed = b"put password 'tulip'\nput name O'Brien\n";
     says(batch(&cluster, &["--syntax", "shell"], mixed), 2, "line 2");
-    says(batch(&cluster, &["--syntax", "shell"], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
+    says(batch(&cluster, &[], mixed), 2, "line 2: a quote is not closed");
+    says(batch(&cluster, &[], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
     assert_eq!(succeeds(cluster.run(&["ls"])), "");
-    says(batch(&cluster, &[], mixed), 0, "line 1 is not quoted as in a shell, and is stored with its quotes");
+    succeeds(batch(&cluster, &[], b"put password 'tulip'\nput name \"O'Brien\"\n"));
+    assert_eq!(succeeds(cluster.run(&["range"])), "name\tO'Brien\npassword\ttulip\n");
     says(cluster.run(&["put", "k", "-"]), 0, "use --stdin");
     // A lock of etcd is such a key.
     let lease = succeeds(cluster.run(&["lease", "grant", "1h"]));

@@ -188,12 +188,12 @@ fn benchmark(shell: &RawShell<'_>) {
         let found = shell.json(&[args, &["--seconds", "1", "--keys", "100"]].concat(), 0);
         assert!(found.iter().any(|line| line["errors"] == 0), "{found:?}");
     }
-    for (namespace, more) in [("library/", &[][..]), ("direct/", &["--direct"])] {
+    for (prefix, more) in [("library/", &[][..]), ("direct/", &["--direct"])] {
         let args = ["bench", "get", "--seconds", "1", "--warmup", "0", "--keys", "20", "--clients", "2"];
-        shell.json(&[&args[..], &["--shard", "2", "--namespace", namespace], more].concat(), 0);
+        shell.json(&[&args[..], &["--shard", "2", "--key-prefix", prefix], more].concat(), 0);
         for (shard, count) in [("1", 0), ("2", 20)] {
-            let found = shell.json(&["range", "--prefix", namespace, "--count", "--shard", shard], 0);
-            assert_eq!(found[0]["count"], count, "{namespace} in shard {shard}");
+            let found = shell.json(&["range", "--prefix", prefix, "--count", "--shard", shard], 0);
+            assert_eq!(found[0]["count"], count, "{prefix} in shard {shard}");
         }
     }
 }
@@ -275,14 +275,11 @@ fn bytes_of_any_kind(shell: &RawShell<'_>) {
     shell.prints(&["put", "00ff", "0a0d", "--hex"], "version 1\n");
     assert_eq!(shell.run(&["get", "00ff", "--hex"]).stdout, b"\n\r");
     let found = shell.records(&["get", "00FF", "--hex"]);
-    assert_eq!(found, [json!({"key": {"hex": "00ff"}, "key_hex": "00ff", "value": "\n\r", "version": 1})]);
+    assert_eq!(found, [json!({"key": {"hex": "00ff"}, "value": "\n\r", "version": 1})]);
     shell.prints(&["append", "00ff", "ff", "--hex"], "version 2\n");
     let found = shell.records(&["get", "00ff", "--hex"]);
     let (key, value) = (json!({"hex": "00ff"}), json!({"hex": "0a0dff"}));
-    assert_eq!(
-        found,
-        [json!({"key": key, "key_hex": "00ff", "value": value, "value_hex": "0a0dff", "version": 2})]
-    );
+    assert_eq!(found, [json!({"key": key, "value": value, "version": 2})]);
     shell.prints(&["range", "00", "01", "--hex"], "\\x00\\xff\t\\n\\r\\xff\n");
     shell.prints(&["del", "00ff", "--hex"], "deleted\n");
     shell.prints(&["put", "b/ümlaut", "é"], "version 1\n");
@@ -337,7 +334,7 @@ fn batches(shell: &RawShell<'_>) {
     );
     let run = shell.with_input(&["batch", "--json"], b"put a/z 1\ndel a/z\n");
     let found: Value = serde_json::from_slice(&run.stdout).expect("JSON");
-    assert_eq!(found, json!({"results": [{"version": 1}, {"deleted": true, "existed": true}]}));
+    assert_eq!(found, json!({"results": [{"version": 1}, {"deleted": true}]}));
     let run = shell.with_input(&["batch"], b"\n");
     assert_eq!(run.code, Some(2), "{}", run.stderr);
 }
@@ -386,8 +383,8 @@ fn json_shapes(shell: &RawShell<'_>) {
     assert_eq!(shell.records(&["get", "j/k"]), [json!({"key": "j/k", "value": "x", "version": 3})]);
     let mismatch = "\"j/k\" has version 3, not 2; read the key and retry";
     shell.error(&["cas", "j/k", "2", "y"], 1, "refused", mismatch);
-    assert_eq!(shell.json(&["del", "j/k"], 0), [json!({"deleted": true, "existed": true})]);
-    assert_eq!(shell.json(&["del", "j/k"], 0), [json!({"deleted": false, "existed": false})]);
+    assert_eq!(shell.json(&["del", "j/k"], 0), [json!({"deleted": true})]);
+    assert_eq!(shell.json(&["del", "j/k"], 0), [json!({"deleted": false})]);
     shell.error(&["get", "j/k"], 1, "refused", "no such key: \"j/k\"");
 }
 

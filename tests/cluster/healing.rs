@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use common::writers::Writers;
 use common::{Cluster, Reserved, quorate, run};
 use quorate::Client;
-use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
 use quorate::logic::ids::ShardId;
 use quorate::messages::admin::ShardStatus;
 use quorate::messages::admin::{AdminReply, AdminRequest};
+use quorate::messages::call::Action;
 use quorate::messages::client::Answer;
 
 use crate::members::Machine;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use common::wait::wait_for;
 use common::{Certificates, Cluster, Reserved, binary, cluster_id};
 use quorate::logic::access::{Access, Token, User};
-use quorate::logic::clerk::ClerkError;
+use quorate::logic::clerk_error::ClerkError;
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Range;

@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 
 use common::Cluster;
 use common::wait::block_until;
-use quorate::logic::clerk::Action;
 use quorate::logic::features::{JOB_OPTIONS, OWNERS};
 use quorate::logic::mapreduce::job::Plan;
 use quorate::logic::mapreduce::record::{WorkerId, WorkerIncarnation};
@@ -16,6 +15,7 @@ use quorate::logic::mapreduce::report::Report;
 use quorate::mapreduce::function::Functions;
 use quorate::mapreduce::task::Control;
 use quorate::mapreduce::{builtin, plan};
+use quorate::messages::call::Action;
 use quorate::messages::client::Answer;
 use quorate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 

@@ -19,9 +19,9 @@ use quorate::net::handshake::{HandshakeError, Identity, Peer, client_hello};
 use quorate::net::link::{Backoff, Link, LinkEvent};
 use quorate::net::listener::Listener;
 use quorate::net::memory::MemoryNetwork;
-use quorate::net::opening::{OpenError, accept, dial};
+use quorate::net::opening::{OpenError, accept_arrival, dial};
 use quorate::net::router::{Ask, Router, Service};
-use quorate::net::serve::serve;
+use quorate::net::serve::serve_connection;
 use quorate::net::transport::{Stream, TcpTransport};
 use quorate::net::{LogLimiter, NetSettings, Outbound, SendError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -119,10 +119,11 @@ async fn start(network: &MemoryNetwork, number: u64, settings: NetSettings, mute
                 inbox.borrow_mut().extend(envelopes);
             }
         });
-        let serve = listener.run(|accepted| {
+        let serve = listener.accept_all(|accepted| {
             let (router, settings, log) = (routes.clone(), settings.clone(), log.clone());
             connections.spawn_local(async move {
-                let served = serve(accepted, router, &settings, &LogLimiter::default()).await;
+                let served =
+                    serve_connection(accepted, router, &settings, &LogLimiter::default(), None).await;
                 let end = served.map_or_else(|error| error.to_string(), |end| end.to_string());
                 log.borrow_mut().push(end);
             });
@@ -925,11 +926,13 @@ fn connections_work_over_tcp() {
         let listener = Listener::bind(&TcpTransport, "127.0.0.1:0", &settings).await.expect("a free port");
         let address = listener.local_address();
         let server = settings.clone();
-        spawn_local(listener.run(move |accepted| {
+        spawn_local(listener.accept_all(move |accepted| {
             let settings = server.clone();
             spawn_local(async move {
                 let router = Router::new(identity(1), addresses());
-                let opened = accept(accepted.stream, None, &router, &settings, &LogLimiter::default()).await;
+                let opened =
+                    accept_arrival(accepted.arrival, None, &router, &settings, &LogLimiter::default(), None)
+                        .await;
                 let outbound = Outbound::new(&settings, true);
                 let echo = outbound.clone();
                 let sink = |packets: Vec<Packet>| {

@@ -1,4 +1,4 @@
-//! Compares the values of the Helm chart with those of each release. It reads the files, so it does not need Helm.
+//! Compares the values of the Helm chart with those of each release from 0.8.0 on, without Helm.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use saphyr_parser::{Event, Parser};
 use serde_json::Value;
 
 use crate::compare::same_values;
-use crate::recorded::{read_json, releases_after, report};
+use crate::recorded::{read_json, report, with_interfaces};
 
 const CHART: &str = "contrib/helm";
 
@@ -60,7 +60,7 @@ fn accepted(chart: &Path) -> BTreeSet<String> {
 }
 
 fn check(problems: impl Fn(&Path) -> Vec<String>) {
-    for release in releases_after("2bb2aa3") {
+    for release in with_interfaces() {
         report(&release, &problems(&release.join("helm")));
     }
 }

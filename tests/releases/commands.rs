@@ -1,4 +1,4 @@
-//! Parses the commands, options, values and examples of each release.
+//! Parses the commands, options, values and examples of each release from 0.8.0 on.
 
 use serde::Deserialize;
 use std::cell::RefCell;
@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::cli::check_words;
 
-use crate::recorded::{read_json, releases, releases_after, report};
+use crate::breaks::REMOVED_WORDS;
+use crate::recorded::{read_json, report, with_interfaces};
 
 /// An element of `commands.json`.
 #[derive(Deserialize)]
@@ -44,8 +45,14 @@ fn entry(help: &str, option: &str) -> Option<String> {
 }
 
 fn check(problems: impl Fn(&Command) -> Vec<String>) {
-    for release in releases() {
-        let commands: Vec<Command> = read_json(&release.join("commands.json"));
+    for release in with_interfaces() {
+        let mut commands: Vec<Command> = read_json(&release.join("commands.json"));
+        for Command { command, accepted, notes, .. } in &mut commands {
+            for (_, words) in REMOVED_WORDS.iter().filter(|(name, _)| name == command) {
+                accepted.retain(|accepted| accepted != words);
+                notes.retain(|option, _| words.split(' ').next() != Some(option));
+            }
+        }
         assert!(commands.len() > 50, "only {} commands", commands.len());
         report(&release, &commands.iter().flat_map(&problems).collect::<Vec<_>>());
     }
@@ -88,7 +95,7 @@ fn options_keep_their_defaults_and_environment_variables() {
 
 #[test]
 fn the_command_lines_of_the_manual_are_still_accepted() {
-    for release in releases_after("097e793") {
+    for release in with_interfaces() {
         let lines: Vec<String> = read_json(&release.join("manual-commands.json"));
         assert!(lines.len() > 100, "only {} lines", lines.len());
         report(&release, &Vec::from_iter(lines.iter().filter_map(|line| help(line).err())));

@@ -1,12 +1,12 @@
-//! Loads the configuration files of each release. Its `reference.toml` has every key.
+//! Loads the configuration files of each release from 0.8.0 on. Its `reference.toml` has every key.
 
 use quorate::node::config::Config;
 
-use crate::recorded::{releases, report};
+use crate::recorded::{report, with_interfaces};
 
 #[test]
 fn configuration_files_still_load() {
-    for release in releases() {
+    for release in with_interfaces() {
         let pattern = format!("{}/config/**/*.toml", glob::Pattern::escape(&release.to_string_lossy()));
         let files: Vec<_> =
             glob::glob(&pattern).expect("a pattern").map(|file| file.expect("readable")).collect();
@@ -19,7 +19,7 @@ fn configuration_files_still_load() {
 /// A file also loads if one of its keys is accepted but no longer used.
 #[test]
 fn configuration_keys_still_exist() {
-    for release in releases() {
+    for release in with_interfaces() {
         let text = std::fs::read_to_string(release.join("config/reference.toml")).expect("it is readable");
         let reference: toml::Table = text.parse().expect("TOML");
         let mut keys = Vec::new();

@@ -1,9 +1,12 @@
 //! Repeats the tour of each release through its commands and HTTP routes: `script/tour.py` and `script/http_api.py`.
 
-use crate::each_release::test_each_release;
-use crate::replay::replay_after;
+use crate::recorded::with_interfaces;
+use crate::replay::{replay_after, replay_and_inspect};
 
-test_each_release!(json_fields_exit_codes_routes_and_metrics_are_kept, "tour");
+#[tokio::test]
+async fn json_fields_exit_codes_routes_and_metrics_are_kept() {
+    replay_and_inspect("tour", with_interfaces(), async |_| {}).await;
+}
 
 #[tokio::test]
 async fn keys_over_http_have_the_same_replies() {

@@ -2,6 +2,7 @@
 //! docs/internals/testing.md.
 
 mod archive;
+mod breaks;
 mod chart;
 mod commands;
 mod compare;
@@ -10,13 +11,9 @@ mod data;
 mod diary;
 mod each_release;
 mod echo;
-mod first_protocol;
 mod interfaces;
 mod messagepack;
-mod old_commands;
 mod old_data;
-mod old_protocol;
-mod old_settings;
 mod paths;
 mod recorded;
 mod relay;

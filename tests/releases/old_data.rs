@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use common::wait::{wait_until, with_details};
 use common::{Certificates, Reserved, project_file, quorate, run};
-use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Lifetime;
-use quorate::{Client, ClientOptions};
+use quorate::client::{LeaseId, Lifetime, Range};
+use quorate::logic::ids::{NodeId, ShardId};
+use quorate::{Client, ClientOptions, Error};
 use serde_json::Value;
 
 use crate::archive::unpack;
-use crate::first_protocol::{Conversation, recorded};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The time limit for everything that must happen. It is only reached by a failure.
@@ -106,7 +105,8 @@ impl OldCluster {
 
     /// Compares the running cluster with what c8b55f2 finds in the same directories. `nodes` must have equal replicas.
     async fn compare(&self, nodes: &[u64]) {
-        let recorded = recorded("data.jsonl");
+        let text = fs::read_to_string(project_file("tests/releases/c8b55f2/data.jsonl")).expect("it exists");
+        let recorded = Vec::from_iter(text.lines().map(|line| line.parse::<Value>().expect("it is JSON")));
         let (locks, steps) = recorded.split_first().expect("it is not empty");
         let client = Client::connect(ClientOptions::new(self.reserved.addresses.clone())).await;
         let client = client.expect("the client starts").with_deadline(DEADLINE);
@@ -129,11 +129,14 @@ impl OldCluster {
                 "{lifetime:?}"
             );
         }
-        let words = ["lock", "held", "--status", "--json", "--group", "2", "--timeout", "60s"];
+        let words = ["lock", "_quorate-group-2/held", "--status", "--json", "--timeout", "60s"];
         let (_, status, _) = run(&mut quorate(&self.reserved.addresses, &words));
         assert!(status.contains(r#""owner":"holder""#) && status.contains(r#""waiting":1"#), "{status}");
         assert_eq!(client.get("uncommitted").await, Ok(None));
-        Conversation::new(&self.reserved.addresses).replay(steps);
+        assert!(steps.len() > 100, "{} steps", steps.len());
+        for step in steps {
+            repeat(&client, step).await;
+        }
 
         // The lock passes from the old holder to the old waiter, and then to a new client.
         let (lock, mut token) = (client.lock("held"), 0);
@@ -164,6 +167,51 @@ impl OldCluster {
         .await;
         let states = last.into_inner();
         assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
+    }
+}
+
+/// Repeats a request of c8b55f2 with today's client, and compares the result. The reads show the keys of each group,
+/// and the revocations between them show which lease each key has.
+async fn repeat(client: &Client, step: &Value) {
+    let group = step["group"].as_u64().expect("a number");
+    let prefix = if group == 1 { String::new() } else { format!("_quorate-group-{group}/") };
+    // Bytes are recorded as "b:" and one character for each byte.
+    let bytes = |text: &Value| Vec::from_iter(text.as_str().expect("bytes").chars().skip(2).map(|c| c as u8));
+    let key = |text: &Value| [prefix.as_bytes(), &bytes(text)].concat();
+    let lease = |id: &Value| {
+        let [group, index] = ["group", "index"].map(|name| id[name].as_u64().expect("a number"));
+        LeaseId { shard: ShardId(1), revision: ((group - 1) << 40) + index }
+    };
+    let found = |path| step["body"].pointer(path).filter(|value| !value.is_null());
+    let reply = &step["result"]["Ok"]["Kv"];
+
+    if let Some(range) = found("/Read/query/Range") {
+        let end = if range["end"].is_null() {
+            Range::prefix(prefix.clone()).end
+        } else {
+            key(&range["end"]).into()
+        };
+        let range = Range { start: key(&range["start"]).into(), end, ..Range::default() };
+        let records = client.range(range).await.expect("the cluster serves").records;
+        let records =
+            records.iter().map(|record| (record.key.to_vec(), record.value.to_vec(), record.version.into()));
+        let pairs = reply["Pairs"]["pairs"].as_array().expect("a page").iter();
+        let pairs = pairs.map(|pair| (key(&pair["key"]), bytes(&pair["value"]), pair["version"].clone()));
+        assert_eq!(Vec::from_iter(records), Vec::from_iter(pairs), "{step}");
+    } else if let Some(name) = found("/Read/query/Get/key") {
+        let record = client.get(key(name)).await.expect("the cluster serves").expect("it exists");
+        let expected = (bytes(&reply["Value"]["value"]), reply["Value"]["version"].clone());
+        assert_eq!((record.value.to_vec(), record.version.into()), expected, "{step}");
+    } else if let Some(session) = found("/Write/stamp/session") {
+        // This is a retry, which has changed nothing. Only a client of c8b55f2 could send it.
+        client
+            .write(quorate::client::Command::Renew { lease: lease(session) })
+            .await
+            .expect("the session exists");
+    } else {
+        let id = found("/Write/command/RevokeLease/lease").expect("there are no other steps");
+        let expected = if reply == "Done" { Ok(()) } else { Err(Error::LeaseExpired) };
+        assert_eq!(client.revoke_lease(lease(id)).await, expected, "{step}");
     }
 }
 

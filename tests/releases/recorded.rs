@@ -19,13 +19,18 @@ const EARLY_RELEASES: [(&str, u32); 8] = [
 ];
 
 /// Returns the directory of each recorded release.
-pub fn releases() -> Vec<PathBuf> {
+fn releases() -> Vec<PathBuf> {
     let entries = std::fs::read_dir(project_file("tests/releases")).expect("the directory is readable");
     let paths = entries.map(|entry| entry.expect("the entry is readable").path());
     let mut releases: Vec<_> = paths.filter(|path| path.join("release.json").exists()).collect();
     assert!(!releases.is_empty(), "tests/releases has no recorded release");
     releases.sort();
     releases
+}
+
+/// Returns the directory of each release whose programs keep working: 0.8.0, and the later ones.
+pub fn with_interfaces() -> Vec<PathBuf> {
+    releases_after("097e793")
 }
 
 /// Returns the directory of each release that supports this feature level.
@@ -47,8 +52,7 @@ pub fn releases_after(commit: &str) -> Vec<PathBuf> {
 
 /// Returns the directories that may have a recorded archive. Its first format was recorded before its release.
 pub fn with_archives() -> Vec<PathBuf> {
-    let mut later = releases();
-    later.retain(|release| !EARLY_RELEASES.iter().any(|(name, _)| release.ends_with(name)));
+    let mut later = with_interfaces();
     later.push(project_file("tests/releases/archive-1"));
     later
 }

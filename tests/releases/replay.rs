@@ -19,6 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
+use crate::breaks::remove_old_fields;
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
@@ -156,6 +157,7 @@ pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: imp
         let mut recording: Recording = read_json(&path);
         for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
             CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
+            remove_old_fields(line);
         }
         // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
         let etcd_calls = recording.steps.iter_mut().filter(|step| matches!(step.action, Action::Post { .. }));

@@ -1,4 +1,4 @@
-//! Holds the program to the examples in the docs/wire.md of each release.
+//! Holds the program to the examples in the wire reference of each release from 0.8.0 on.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use quorate::messages::wire::Packet;
 use quorate::net::codec::Codec;
 
 use crate::compare::same_values;
-use crate::each_release::test_each_release;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases, report};
+use crate::recorded::{read_json, report, with_interfaces};
+use crate::replay::replay_and_inspect;
 
 fn encode_again(frame: &[u8]) -> Result<(), String> {
     let codec = Codec::new(1 << 20);
@@ -27,7 +27,7 @@ fn encode_again(frame: &[u8]) -> Result<(), String> {
 
 #[test]
 fn example_frames_are_decoded_and_encoded_as_before() {
-    for release in releases() {
+    for release in with_interfaces() {
         let frames: BTreeMap<String, String> = read_json(&release.join("frames.json"));
         assert!(frames.len() > 30, "only {} frames", frames.len());
         let problem =
@@ -36,4 +36,7 @@ fn example_frames_are_decoded_and_encoded_as_before() {
     }
 }
 
-test_each_release!(example_requests_are_answered_as_before, "wire");
+#[tokio::test]
+async fn example_requests_are_answered_as_before() {
+    replay_and_inspect("wire", with_interfaces(), async |_| {}).await;
+}

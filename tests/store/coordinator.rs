@@ -5,13 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::{ActorSlot, Child, Port, Registry, Tree, TreeRef};
 use quorate::actors::caller::Incoming;
 use quorate::actors::clock::NodeClock;
 use quorate::actors::mapreduce::coordinator::{CoordinatorActor, CoordinatorSpec};
 use quorate::actors::store::LocalStore;
-use quorate::actors::supervision::{
-    ActorSlot, ChildSpec, Port, Registry, Strategy, Supervisor, SupervisorRef,
-};
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::machine::Machine;
 use quorate::logic::kv::op::{Command, LogCommand, Op};
@@ -110,7 +108,7 @@ impl Handler<ObservePeer> for Peer {
 
 /// A running coordinator.
 pub struct Coordinator {
-    root: SupervisorRef,
+    root: TreeRef,
     incoming: Port<Incoming>,
 }
 
@@ -133,13 +131,10 @@ impl Coordinator {
                 max_uncollected: 10,
             },
         };
-        let root = Supervisor::new("node", Strategy::OneForOne)
-            .child(ChildSpec::new("peer", |_| Peer).slot(&peer))
-            .child(
-                ChildSpec::new("coordinator", move |_| CoordinatorActor::new(spec.clone()))
-                    .slot(&coordinator),
-            )
-            .start(&Registry::new(1));
+        let root = Tree::new("node")
+            .child(Child::new("peer", |_| Peer).slot(&peer))
+            .child(Child::new("coordinator", move |_| CoordinatorActor::new(spec.clone())).slot(&coordinator))
+            .start_in(&Registry::new(1));
         Coordinator { root, incoming: coordinator.port() }
     }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{Consistency, Lifetime, Op, OpResult, Range, Record, WatchOptions};
-use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Command, Txn};
+use quorate::messages::call::Action;
 use quorate::messages::client::Answer;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, Error};

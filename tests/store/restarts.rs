@@ -62,7 +62,7 @@ fn an_actor_that_hangs_is_reported_as_hung() {
         let cluster = Cluster::start(ClusterOptions::new(1, 1));
         let node = cluster.wait_for_leader(limit).await.expect("a leader");
         let client = cluster.client("client", |_| {}).await.expect("the client starts");
-        let registry = cluster.actors(node).expect("it is up");
+        let registry = cluster.registry(node).expect("it is up");
         registry.stall("node/host", Duration::MAX).expect("the host is running");
         cluster.run_for(2 * limit).await;
 

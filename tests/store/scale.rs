@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use actix_supervision::Port;
 use quorate::actors::caller::Incoming;
 use quorate::actors::mapreduce::journal::pieces;
 use quorate::actors::mapreduce::shuffle_server::MAX_WAITING;
-use quorate::actors::supervision::Port;
 use quorate::logic::mapreduce::coordinator::JobState;
 use quorate::logic::mapreduce::counters::{self, Counters};
 use quorate::logic::mapreduce::job::{Attempt, Function, Job, Phase, Plan, Setup, TaskId};

@@ -247,7 +247,7 @@ fn hanging_worker() {
         let worker = Worker::start(options).await.expect("starting requires no cluster");
         worker
             .registry()
-            .hang("process/worker/tasks", Duration::from_secs(30))
+            .block("process/worker/tasks", Duration::from_secs(30))
             .expect("the actor is running");
         worker.stop().await;
     });

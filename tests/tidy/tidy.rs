@@ -16,9 +16,8 @@ const MODULES: &[(&str, &[&str])] = &[
     ("storage", &[]),
     ("mapreduce", &[]),
     ("actors", &["mapreduce", "net", "storage", "messages", "logic"]),
-    ("compat", &["actors", "net", "storage", "messages", "logic"]),
     ("client", &["actors", "net", "messages", "encoding", "logic"]),
-    ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("node", &["client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("rsm", &["client", "net", "messages", "encoding", "logic"]),
     ("remote", &["client", "net", "encoding", "logic"]),
     ("maintenance", &["node", "client", "actors", "net", "storage", "messages", "logic"]),
@@ -49,7 +48,6 @@ const MODULES: &[(&str, &[&str])] = &[
             "remote",
             "rsm",
             "client",
-            "compat",
             "actors",
             "mapreduce",
             "net",
@@ -91,21 +89,7 @@ const CORES: &[&str] = &[
 /// Reads the environment, which the cores beside it must not. It is not part of normal builds.
 const MUTANTS: &str = "crates/logic/src/mutants.rs";
 
-/// The files with released signatures that name the wrappers in `compat::supervision`, or that call such a signature.
-/// They convert at once. All other code uses the supervision crate, whose `Exit` tells a hang from a kill.
-const WRAPPER_EDGES: &[&str] = &[
-    "src/actors/cluster/admin.rs",
-    "src/actors/cluster/host.rs",
-    "src/actors/mod.rs",
-    "src/compat/server.rs",
-    "src/node/assembly.rs",
-    "src/node/platform/environment.rs",
-    "src/node/mapreduce/worker.rs",
-    "src/sim/cluster.rs",
-    "src/sim/machine.rs",
-];
-
-/// Modules that only group others: (layer, group). They are not part of public paths or log targets.
+/// Modules that only group others: (layer, group). They are not part of public paths.
 const GROUPS: &[(&str, &str)] = &[
     ("actors", "cluster"),
     ("actors", "common"),
@@ -131,13 +115,7 @@ const SERVER_EDGES: &[&str] = &[
     "src/net/server/",
 ];
 
-/// Log targets that were released before their code moved to another module.
-const INHERITED_TARGETS: &[(&str, &str)] = &[
-    ("src/net/server/clients/request_log.rs", "quorate::net::gate"),
-    ("src/net/server/trust.rs", "quorate::net::router::trust"),
-];
-
-/// Returns each directory whose modules have their public paths and log targets elsewhere, with the layer of those.
+/// Returns each directory whose modules have their public paths elsewhere, with the layer of those.
 fn relocated_modules() -> impl Iterator<Item = (String, &'static str)> {
     let groups = GROUPS.iter().map(|(layer, group)| (format!("src/{layer}/{group}"), *layer));
     groups.chain([("src/maintenance".to_owned(), "node")])
@@ -372,11 +350,8 @@ fn imports_run_one_way() {
                         .any(|import| line.contains(import));
                 // `logic` has the cores of MapReduce under their released path.
                 let is_exception = line == "pub use quorate_mapreduce::logic as mapreduce;";
-                // Any layer may give an item of `compat` its released path.
-                let is_edge = line.starts_with("pub use crate::compat::")
-                    || (WRAPPER_EDGES.contains(&&*source.name) && line == "use crate::compat;");
                 // The public parts of `maintenance` have their released paths in `node`.
-                let is_edge = is_edge || (source.name == "src/node/mod.rs" && line.starts_with("pub use "));
+                let is_edge = source.name == "src/node/mod.rs" && line.starts_with("pub use ");
                 // Like a test module within a file, one in its own file may run in the simulation.
                 let is_simulated_test = *other == "sim" && is_test_file(&source);
                 if imports && !is_exception && !is_edge && !is_simulated_test {
@@ -469,27 +444,6 @@ fn no_actor_imports_another_actor() {
     report(problems);
 }
 
-#[test]
-fn only_released_signatures_use_the_wrappers_of_supervision() {
-    let mut problems = Vec::new();
-    for source in rust_files("src").iter().filter(|s| !s.name.starts_with("src/compat/supervision/")) {
-        let is_edge = WRAPPER_EDGES.contains(&&*source.name);
-        for (number, line) in source.code.iter().enumerate() {
-            // Even an edge spells out the path, so that a wrapper is never taken for the type of the crate.
-            let is_import = line.trim_start().starts_with("use ");
-            let line = line.replace("actix_supervision", "");
-            let imports =
-                is_import && line.split(|c: char| !c.is_alphanumeric()).any(|word| word == "supervision");
-            let names =
-                line.contains("supervision::") && !(is_edge && line.contains("compat::supervision::"));
-            if imports || names {
-                problems.push(format!("{}:{}: use actix_supervision instead", source.name, number + 1));
-            }
-        }
-    }
-    report(problems);
-}
-
 /// An import names the file that a reader must open.
 #[test]
 fn imports_do_not_use_the_public_aliases_of_modules() {
@@ -505,31 +459,6 @@ fn imports_do_not_use_the_public_aliases_of_modules() {
         for (number, line) in source.code.iter().enumerate().filter(|(_, line)| line.contains("crate::")) {
             for alias in aliases.iter().filter(|alias| mentions(line, alias)) {
                 problems.push(format!("{}:{}: import {alias} from where it is", source.name, number + 1));
-            }
-        }
-    }
-    report(problems);
-}
-
-/// Users filter the log by target, which is the module path unless a line names one.
-#[test]
-fn log_targets_do_not_contain_the_groups_of_modules() {
-    let mut problems = Vec::new();
-    for (directory, layer) in relocated_modules() {
-        for source in rust_files(&directory) {
-            let path = &source.name[directory.len() + 1..];
-            let target = match INHERITED_TARGETS.iter().find(|(file, _)| *file == source.name) {
-                Some((_, target)) => format!("\"{target}\""),
-                None => format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::")),
-            };
-            let code = source.code.join("\n");
-            // Code that has moved into a submodule keeps the target of its parent.
-            let inherits = code.lines().any(|line| line.starts_with("use super::") && mentions(line, "LOG"));
-            let lines = code.split("tracing::").skip(1).filter_map(|call| call.split_once("!("));
-            for (_, arguments) in lines.filter(|(name, _)| name.chars().all(char::is_alphabetic)) {
-                if !arguments.trim_start().starts_with("target: ") || !(inherits || code.contains(&target)) {
-                    problems.push(format!("{}: a log line lacks the target {target}", source.name));
-                }
             }
         }
     }
@@ -641,8 +570,7 @@ fn configuration_keys_in_messages_exist() {
     let reference: toml::Table = reference.parse().expect("TOML");
     let has_key = |section: &str, key: &str| reference[section].get(key).is_some();
     let mut problems = Vec::new();
-    let is_of_earlier_release =
-        |s: &Source| s.name.starts_with("src/compat/") || s.name.starts_with("crates/legacy/");
+    let is_of_earlier_release = |s: &Source| s.name.starts_with("crates/legacy/");
     for source in library_files().iter().filter(|s| !is_test_file(s) && !is_of_earlier_release(s)) {
         for (number, line) in source.code.iter().enumerate() {
             for literal in line.split('"').skip(1).step_by(2) {

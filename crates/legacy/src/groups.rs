@@ -41,14 +41,6 @@ impl Group {
         if self.0 == 1 { key } else { [self.prefix().as_bytes(), &key].concat().into() }
     }
 
-    /// Returns the key in this group for a key in the store; `None` if it belongs to another group.
-    pub fn own_key(self, key: &Bytes) -> Option<Bytes> {
-        if self.0 == 1 {
-            return (!key.starts_with(PREFIX.as_bytes())).then(|| key.clone());
-        }
-        key.strip_prefix(self.prefix().as_bytes()).map(|rest| key.slice_ref(rest))
-    }
-
     /// Returns the revision for an index in the log of this group.
     pub fn revision(self, index: u64) -> Revision {
         u64::from(self.0.wrapping_sub(1)).saturating_mul(REVISIONS).saturating_add(index)

@@ -1,10 +1,8 @@
-//! The commands and replies of the first release. Its protocol encodes them as MessagePack with these names, and its
-//! snapshots contain the replies.
+//! The commands and replies of the first release. Its log and its snapshots encode them as MessagePack.
 
 use bytes::Bytes;
 use quorate_logic::ids::ShardId;
 use quorate_logic::kv::op::{self, LeaseId, Version};
-use quorate_logic::messagepack;
 use serde::{Deserialize, Serialize};
 
 use super::groups::Group;
@@ -19,12 +17,6 @@ pub struct Id {
 impl From<Id> for LeaseId {
     fn from(id: Id) -> LeaseId {
         LeaseId { shard: ShardId(1), revision: Group(id.group).revision(id.index) }
-    }
-}
-
-impl From<LeaseId> for Id {
-    fn from(lease: LeaseId) -> Id {
-        Id { group: 1, index: lease.revision }
     }
 }
 
@@ -191,14 +183,8 @@ pub type Outcome = Result<Reply, KvError>;
 /// Returns the reply that a migrated session stores for a command that the first release has executed.
 ///
 /// Today's replies cannot express every outcome, such as the failed condition of a batch. So the outcome is the value
-/// of a record, which no translated write returns otherwise.
+/// of a record.
 pub fn wrap_outcome(outcome: &Outcome) -> op::OpResult {
     let value = rmp_serde::to_vec(outcome).expect("an outcome can be encoded").into();
     op::OpResult::Record(Some(op::Record { value, ..op::Record::default() }))
-}
-
-/// Returns the outcome in the reply to a write, if [`wrap_outcome`] made that reply.
-pub fn unwrap_outcome(result: &op::OpResult) -> Option<Outcome> {
-    let op::OpResult::Record(Some(record)) = result else { return None };
-    messagepack::from_slice(&record.value).ok()
 }

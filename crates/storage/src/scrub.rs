@@ -152,7 +152,7 @@ impl Log {
     ) -> Result<(), StorageError> {
         let Err(error @ StorageError::Damaged { .. }) = checked else { return checked };
         self.damage.entry(id).or_insert_with(|| {
-            tracing::warn!(target: "quorate::storage::scrub", "{}; replacing the segment", error.finding());
+            tracing::warn!("{}; replacing the segment", error.finding());
             self.damage_found += 1;
             self.considered.clear();
             error

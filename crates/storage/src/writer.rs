@@ -182,7 +182,7 @@ impl Drop for LogWriter {
         self.shared.filled.notify_one();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!(target: "quorate::storage::writer", "a log thread panicked");
+                tracing::error!("a log thread panicked");
             }
         }
     }
@@ -562,7 +562,7 @@ impl Writer {
 
     /// Refuses new work, fails everything that is queued, and calls `fatal`.
     fn stop(&mut self, error: StorageError) {
-        tracing::error!(target: "quorate::storage::writer", %error, "the log has stopped");
+        tracing::error!(%error, "the log has stopped");
         let mut queue = self.shared.queue.lock();
         queue.stopped = true;
         let left = std::mem::take(&mut queue.items);

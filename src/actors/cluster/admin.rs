@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use actix::prelude::*;
-use actix_supervision::Port;
+use actix_supervision::{Port, Registry};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
@@ -25,7 +25,6 @@ use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::ticks::every;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::store_size::TotalLimit;
-use crate::compat;
 use crate::logic::capacity::Capacity;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
@@ -38,9 +37,6 @@ use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, R
 use crate::net::faults::LinkFaults;
 use crate::net::server::router::{Ask, Router};
 use crate::storage::DiskFaults;
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::admin";
 
 /// How long to wait for an actor's status. After a timeout, the report omits what that actor would have supplied.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -82,7 +78,7 @@ pub struct AdminSpec {
     /// Time since the node started.
     pub clock: NodeClock,
     /// The supervision tree.
-    pub registry: Arc<compat::supervision::Registry>,
+    pub registry: Arc<Registry>,
     /// Name of the tree's root.
     pub root: String,
     /// The shards.
@@ -232,7 +228,7 @@ impl Admin {
     }
 
     fn tree(&self) -> AdminResult {
-        let tree = self.spec.registry.inner().status(&self.spec.root);
+        let tree = self.spec.registry.status(&self.spec.root);
         let tree = tree.ok_or_else(|| ServerError::Invalid("the node is shutting down".into()))?;
         Ok(AdminReply::Tree(ActorStatus::of(tree)))
     }
@@ -241,8 +237,8 @@ impl Admin {
         let tools = self.spec.chaos.as_ref().ok_or_else(|| {
             ServerError::Invalid("fault injection is off: set `[chaos] enabled = true` and restart".into())
         })?;
-        tracing::warn!(target: LOG, ?chaos, "fault injected");
-        let registry = self.spec.registry.inner();
+        tracing::warn!(?chaos, "fault injected");
+        let registry = &self.spec.registry;
         match chaos {
             Chaos::Panic { actor } => {
                 let path = self.pick(actor)?;
@@ -267,7 +263,7 @@ impl Admin {
         if actor != "*" {
             return Ok(actor);
         }
-        let actors = self.spec.registry.inner().actors();
+        let actors = self.spec.registry.actors();
         let picked = fastrand::choice(actors.iter()).cloned();
         picked.ok_or_else(|| ServerError::Invalid("no actor is running".into()))
     }
@@ -353,7 +349,7 @@ async fn status(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: spec.level,
         uptime_ms: u64::try_from(spec.clock.now().as_millis()).unwrap_or(u64::MAX),
-        restarts: spec.registry.inner().total_restarts(),
+        restarts: spec.registry.total_restarts(),
         disk_bytes: spec.disk_use.bytes().await,
         memory_bytes: (spec.memory_used)(),
         notes: spec.notes.into_iter().chain(spec.host_state.note()).collect(),

@@ -21,9 +21,6 @@ use crate::messages::integrity::{DigestTaken, StartComparison};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 use crate::net::server::router::Router;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::auditor";
-
 const TICK: Duration = Duration::from_secs(1);
 /// The interval between latency probes. A CPU-throttled container runs at the start of every 100 ms period, so the
 /// interval is not a multiple of 100 ms: the probes must sample all phases of that period.
@@ -136,7 +133,7 @@ impl AuditorSpec {
             }
         }
         self.router.update_integrity(|integrity| integrity.healing = None);
-        tracing::info!(target: LOG, "this node has healed");
+        tracing::info!("this node has healed");
     }
 
     async fn is_refilled(&self, peer: &AuditedPeer) -> bool {

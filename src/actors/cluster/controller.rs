@@ -45,9 +45,6 @@ use crate::net::server::admission::{need_of_change, require};
 use crate::net::server::router::Router;
 use crate::net::tls::random_secret;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::controller";
-
 /// The name of the first administrator.
 pub(crate) const FIRST_USER: &str = "admin";
 /// The number of earlier maps to keep.
@@ -206,7 +203,7 @@ impl Controller {
         // The node that this one has replaced may have been the last of its zone.
         risks.retain(|risk| risk.is_avoidable || map.groups[&risk.group].since > 0);
         for risk in risks.iter().filter(|risk| !self.warned.contains(&risk.group)) {
-            tracing::warn!(target: LOG, "{}", risk.text);
+            tracing::warn!("{}", risk.text);
         }
         self.warned = risks.iter().map(|risk| risk.group).collect();
     }
@@ -310,8 +307,8 @@ impl Task {
         let change = CatalogChange::Account(AccountChange::ExpireTokens { now_ms });
         match self.commit(Change::Catalog(0, change)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::warn!(target: LOG, %error, "an earlier token may still be in use"),
-            Err(error) => tracing::warn!(target: LOG, %error, "cannot end an earlier token; will retry"),
+            Ok(Err(error)) => tracing::warn!(%error, "an earlier token may still be in use"),
+            Err(error) => tracing::warn!(%error, "cannot end an earlier token; will retry"),
         }
     }
 
@@ -344,7 +341,7 @@ impl Task {
     async fn propose(self, request: AdminRequest, shard: ShardId) {
         if self.check_leads().await.is_ok() {
             if let Err(error) = self.serve(request).await {
-                tracing::warn!(target: LOG, %error, "cannot update this node in the cluster map; will retry");
+                tracing::warn!(%error, "cannot update this node in the cluster map; will retry");
             }
             return;
         }
@@ -369,7 +366,7 @@ impl Task {
         }
         for node in replaced {
             if let Err(error) = self.change(ClusterChange::Remove { node }).await {
-                tracing::debug!(target: LOG, %node, %error, "cannot remove a replaced node yet; will retry");
+                tracing::debug!(%node, %error, "cannot remove a replaced node yet; will retry");
             }
         }
     }
@@ -383,7 +380,7 @@ impl Task {
         let token = match first.create() {
             Ok(token) => token,
             Err(error) => {
-                tracing::warn!(target: LOG, %error, "cannot write {}; will retry", first.place());
+                tracing::warn!(%error, "cannot write {}; will retry", first.place());
                 return;
             }
         };
@@ -391,10 +388,10 @@ impl Task {
         let user = User { token: token.digest(), access };
         match self.change(ClusterChange::AddUser { name: FIRST_USER.to_owned(), user }).await {
             Ok(_) => {
-                tracing::info!(target: LOG, "created the administrator {FIRST_USER}; its token is in {}", first.place())
+                tracing::info!("created the administrator {FIRST_USER}; its token is in {}", first.place())
             }
             // Another leader may have created the user already.
-            Err(error) => tracing::debug!(target: LOG, %error, "cannot add the first user; will retry"),
+            Err(error) => tracing::debug!(%error, "cannot add the first user; will retry"),
         }
     }
 
@@ -567,7 +564,7 @@ impl Task {
                 match self.store.change((MAP_KEY.into(), version), record(&newest, &next)).await {
                     Ok(()) => {
                         let number = next.map.number;
-                        tracing::info!(target: LOG, number, by = %self.by, ?change, "cluster map changed");
+                        tracing::info!(number, by = %self.by, ?change, "cluster map changed");
                     }
                     Err(StoreError::Outdated) => continue,
                     Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),

@@ -11,13 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use actix_supervision::{AnyChild, ChildError};
+use actix_supervision::{AnyChild, ChildError, TreeRef};
 use tokio::sync::oneshot;
 
 use super::host_state::{HostState, Presence};
 use crate::actors::common::background::Background;
 use crate::actors::common::ticks::every;
-use crate::compat;
 use crate::logic::cluster::{ClusterMap, Groups, Member, system_shard};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::Incarnation;
@@ -25,9 +24,6 @@ pub use crate::messages::host::{HostStateChanged, UnknownReplicas};
 use crate::messages::shard::ReplicaRemoved;
 use crate::net::server::router::Router;
 use crate::storage::{Batch, RecoveredShard, SnapshotStore, WalHandle};
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::host";
 
 /// How often the host checks for work.
 const TICK: Duration = Duration::from_secs(1);
@@ -55,11 +51,11 @@ pub struct HostSpec {
     /// Writes the map.
     pub save: SaveMap,
     /// The supervisor of the replicas.
-    pub replicas: compat::supervision::SupervisorRef,
+    pub replicas: TreeRef,
     /// Builds a replica with this initial state.
     pub assemble: Arc<dyn Fn(ShardId, RecoveredShard) -> AnyChild + Send + Sync>,
     /// The supervisor of the links.
-    pub links: compat::supervision::SupervisorRef,
+    pub links: TreeRef,
     /// Builds the link to a node.
     pub link: Arc<dyn Fn(NodeId) -> AnyChild + Send + Sync>,
     /// Stops the node, for the given reason.
@@ -129,7 +125,7 @@ impl Host {
         if note != self.founding_note
             && let Some(note) = &note
         {
-            tracing::warn!(target: LOG, "this node {note}");
+            tracing::warn!("this node {note}");
         }
         self.founding_note = note;
     }
@@ -146,14 +142,14 @@ impl Host {
             match saved {
                 Ok(()) => host.joined(map, ctx),
                 Err(error) => {
-                    tracing::error!(target: LOG, error, "cannot write the cluster map; will retry")
+                    tracing::error!(error, "cannot write the cluster map; will retry")
                 }
             }
         }));
     }
 
     fn joined(&mut self, map: ClusterMap, ctx: &mut Context<Self>) {
-        tracing::info!(target: LOG, number = map.number, nodes = map.members().count(), "joined the cluster");
+        tracing::info!(number = map.number, nodes = map.members().count(), "joined the cluster");
         self.saved = map.number;
         self.spec.host_state.end_founding();
         self.spec.router.adopt(map.clone());
@@ -173,7 +169,7 @@ impl Host {
     fn launch(&self, shard: ShardId, state: RecoveredShard) {
         self.spec.host_state.set(shard, Presence::Here, state.incarnation);
         // If the replica fails to start, its supervisor restarts it or stops the node.
-        self.spec.replicas.inner().start_child((self.spec.assemble)(shard, state));
+        self.spec.replicas.start_child((self.spec.assemble)(shard, state));
     }
 
     fn save(&self, map: ClusterMap) -> impl Future<Output = Result<(), String>> + use<> {
@@ -195,14 +191,14 @@ impl Host {
         let connected = self.spec.router.connected();
         for node in self.spec.router.peers().into_iter().filter(|node| !connected.contains(node)) {
             // If the link exists already, nothing happens.
-            self.spec.links.inner().start_child((self.spec.link)(node));
+            self.spec.links.start_child((self.spec.link)(node));
         }
         if map.number > self.saved && !self.spec.router.catalog().is_awaited {
             let before = std::mem::replace(&mut self.saved, map.number);
             let saved = self.save(ClusterMap::clone(&map));
             ctx.spawn(saved.into_actor(self).map(move |saved, host, _| {
                 if let Err(error) = saved {
-                    tracing::warn!(target: LOG, error, "cannot write the cluster map; will retry");
+                    tracing::warn!(error, "cannot write the cluster map; will retry");
                     host.saved = host.saved.min(before);
                 }
             }));
@@ -251,12 +247,12 @@ impl Host {
         let made = replace(self.spec.wal.clone(), shard, incarnation);
         ctx.spawn(made.into_actor(self).map(move |made, host, _| match made {
             Ok(()) => {
-                tracing::info!(target: LOG, %shard, %birth, "replica created");
+                tracing::info!(%shard, %birth, "replica created");
                 host.launch(shard, RecoveredShard { incarnation, ..RecoveredShard::default() });
             }
             Err(error) => {
                 // The leader keeps sending messages, so this is retried.
-                tracing::warn!(target: LOG, %shard, error, "cannot create a replica");
+                tracing::warn!(%shard, error, "cannot create a replica");
                 host.spec.host_state.set(shard, Presence::Absent, before);
             }
         }));
@@ -272,7 +268,7 @@ impl Host {
         }
         let spec = self.spec.clone();
         let gone = async move {
-            let stopped = spec.replicas.inner().stop_child(replica_name(shard)).await;
+            let stopped = spec.replicas.stop_child(replica_name(shard)).await;
             if stopped == Err(ChildError::SupervisorGone) {
                 return Err("the node is stopping".to_owned());
             }
@@ -283,7 +279,7 @@ impl Host {
         };
         ctx.spawn(gone.into_actor(self).map(move |gone, host, ctx| match gone {
             Ok(()) => {
-                tracing::info!(target: LOG, %shard, %birth, "replica deleted: it was removed from its shard");
+                tracing::info!(%shard, %birth, "replica deleted: it was removed from its shard");
                 host.spec.host_state.set(shard, Presence::Absent, incarnation);
                 host.reconcile(ctx);
             }
@@ -294,7 +290,7 @@ impl Host {
                 host.reconcile(ctx);
             }
             Err(error) => {
-                tracing::warn!(target: LOG, %shard, error, "cannot delete a replica; will retry");
+                tracing::warn!(%shard, error, "cannot delete a replica; will retry");
                 ctx.run_later(TICK, move |host, ctx| host.delete(shard, birth, ctx));
             }
         }));

@@ -9,9 +9,6 @@ use std::sync::mpsc::channel;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::background";
-
 /// A job that may block.
 pub type Job = Box<dyn FnOnce() + Send>;
 
@@ -116,7 +113,7 @@ impl<T: Clone + Send + 'static> SharedJob<T> {
 /// Runs a job and catches its panic.
 pub fn perform(job: Job) {
     if catch_unwind(AssertUnwindSafe(job)).is_err() {
-        tracing::error!(target: LOG, "a background job panicked; its result is lost");
+        tracing::error!("a background job panicked; its result is lost");
     }
 }
 

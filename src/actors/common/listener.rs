@@ -6,14 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_supervision::{Child, FutureActor, Place, Tree};
 use futures_util::future::LocalBoxFuture;
 
-pub use crate::compat::server::{Serve, server};
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
 use crate::net::listener::{Listener, NewConnection};
 use crate::net::transport::Transport;
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::listener";
 
 /// The name of the actor that accepts the connections of a server.
 pub(crate) const LISTENER: &str = "listener";
@@ -32,7 +28,7 @@ pub async fn bind(
 ) -> Result<Listener, String> {
     let bound = Listener::bind(transport, address, settings).await;
     let listener = bound.map_err(|error| format!("cannot listen at {address}: {error}"))?;
-    tracing::info!(target: LOG, address = listener.local_address(), "listening");
+    tracing::info!(address = listener.local_address(), "listening");
     Ok(listener)
 }
 

@@ -38,7 +38,6 @@ use crate::actors::common::caller::{Caller, Incoming, Kind, Meter};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::ticks::after;
 use crate::actors::common::timings::Timings;
-pub use crate::compat::kv_server::KvServerSpec;
 use crate::logic::ids::{Index, LogPosition, ShardId, Term};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Op, Outcome};
 use crate::logic::kv::two_phase::{Queue, Transactions};
@@ -70,9 +69,6 @@ use quota::Quota;
 use reading::ReadBatch;
 use redirect::Redirects;
 use sharing::Gauges;
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::kv_server";
 
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
@@ -130,9 +126,6 @@ pub(crate) struct KvSpec {
     pub(crate) compaction: Option<Compaction>,
     /// Where the node finds the large deletions that the history keeps.
     pub(crate) kept_deletions: Arc<Mutex<Option<KeptDeletions>>>,
-    /// Whether the server runs without a node, which only its released constructor allows. Then it has no wall clock,
-    /// polls do not wait, scans run like other reads, and transactions cannot span shards.
-    pub(crate) is_detached: bool,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -211,7 +204,7 @@ struct Reads {
 
 impl KvServer {
     /// Creates a server without requests.
-    pub(crate) fn from_spec(replica: Replica, spec: KvSpec) -> Self {
+    pub(crate) fn new(replica: Replica, spec: KvSpec) -> Self {
         let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
         let server = KvServer {
             parked: Queue::new(replica.shard),
@@ -294,7 +287,6 @@ impl KvServer {
         let can_read = |command: &Command| {
             command.is_plain_read()
                 && self.stats.oldest_revision > 0
-                && !self.spec.is_detached
                 && self.spec.sharding.only_shard_of(command).is_ok()
         };
         let op = match body {
@@ -705,62 +697,59 @@ mod tests {
         (replica, slot)
     }
 
-    fn released_spec() -> KvServerSpec {
-        KvServerSpec {
+    /// Returns a server that is connected as in a node.
+    fn server(others: &Addr<Others>) -> KvServer {
+        let (replica, others) = replica(others);
+        let spec = KvSpec {
             sharding: Sharding::new(1),
             limits: Limits::default(),
             max_pending_requests: 10,
             max_pending_bytes: 1 << 20,
             max_uncommitted_bytes: 1 << 20,
             timings: Timings::default(),
-        }
-    }
-
-    /// Returns a server that is connected as in a node.
-    fn server(others: &Addr<Others>) -> KvServer {
-        let (replica, others) = replica(others);
-        let spec = KvSpec {
             watches: others.port(),
+            watch_counts: Default::default(),
             scans: others.port(),
             decoded: others.port(),
             commits: others.port(),
             witnessed: others.port(),
+            witness: Default::default(),
+            txn_status: Default::default(),
             max_reply_bytes: 1 << 20,
+            starts_closed: false,
+            batch_group: BatchGroup::default(),
             wall_clock: Arc::new(|| 1_800_000_000_000),
+            numbers_terms: false,
             total_limit: Arc::new(|| StoreLimit { bytes: 1 << 30, warn_at: 1 << 29, by: Bound::Memory }),
-            is_detached: false,
-            ..released_spec().into()
+            history_share: None,
+            resident: Default::default(),
+            compaction: None,
+            kept_deletions: Default::default(),
         };
-        KvServer::from_spec(replica, spec)
+        KvServer::new(replica, spec)
     }
 
     #[test]
-    fn a_server_without_a_node_executes_polls_and_scans_as_plain_reads() {
-        for (is_detached, expected) in [(false, ["poll", "scans"]), (true, ["query", "query"])] {
-            run(async {
-                let received = Arc::<Mutex<_>>::default();
-                let others = Others { received: Arc::clone(&received), ..Others::default() }.start();
-                let mut server = if is_detached {
-                    KvServer::new(replica(&others).0, released_spec())
-                } else {
-                    server(&others)
-                };
-                server.stats = Stats { level: NEWEST, oldest_revision: 1, ..Stats::default() };
-                let server = server.start();
-                let (client, _answers) = unbounded_channel();
-                let reads = [(Op::Changes(Box::default()), 1000), (Op::Range(Default::default()), 0)];
-                let asks = reads.map(|(op, wait_ms)| {
-                    let body = RequestBody::Read { op, consistency: Consistency::Stale, wait_ms };
-                    Ask {
-                        request: Request { id: 1, shard: ShardId(1), body },
-                        reply: Responder::Local(client.clone()),
-                    }
-                });
-                server.send(Incoming(asks.into())).await.expect("it runs");
-                tokio::time::sleep(EXPIRY_TICK).await;
-                assert_eq!(*received.lock(), expected);
+    fn polls_go_to_the_watch_server_and_scans_to_the_applier() {
+        run(async {
+            let received = Arc::<Mutex<_>>::default();
+            let others = Others { received: Arc::clone(&received), ..Others::default() }.start();
+            let mut server = server(&others);
+            server.stats = Stats { level: NEWEST, oldest_revision: 1, ..Stats::default() };
+            let server = server.start();
+            let (client, _answers) = unbounded_channel();
+            let reads = [(Op::Changes(Box::default()), 1000), (Op::Range(Default::default()), 0)];
+            let asks = reads.map(|(op, wait_ms)| {
+                let body = RequestBody::Read { op, consistency: Consistency::Stale, wait_ms };
+                Ask {
+                    request: Request { id: 1, shard: ShardId(1), body },
+                    reply: Responder::Local(client.clone()),
+                }
             });
-        }
+            server.send(Incoming(asks.into())).await.expect("it runs");
+            tokio::time::sleep(EXPIRY_TICK).await;
+            assert_eq!(*received.lock(), ["poll", "scans"]);
+        });
     }
 
     fn leads() -> ServerMessage {

@@ -43,9 +43,6 @@ use crate::messages::shard::{
 use crate::net::traffic::Traffic;
 use crate::storage::{Batch, StorageError};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::raft_peer";
-
 /// The longest time for which the leader delays announcing a new commit index, and so the events of watchers at
 /// followers. Under load, the next append carries the index earlier.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
@@ -358,7 +355,7 @@ impl RaftPeer {
             self.replica.background.run(move || drop(garbage));
         }
         if let Some(change) = role {
-            tracing::info!(target: LOG, shard = %self.replica.shard, role = ?change.role, term = change.term,
+            tracing::info!(shard = %self.replica.shard, role = ?change.role, term = change.term,
                 leader = change.leader.map(|node| node.0), "role changed");
             self.requested = None;
             self.successor = if change.leader.is_none() { successor.or(self.successor) } else { None };
@@ -450,7 +447,7 @@ impl RaftPeer {
             }
             // The log writer has failed, and the process is about to exit.
             Err(error) => {
-                tracing::error!(target: LOG, %shard, %error, "failed to read log entries for a follower")
+                tracing::error!(%shard, %error, "failed to read log entries for a follower")
             }
         };
         self.replica.wal.read(shard, first, max_bytes, Box::new(done));
@@ -605,7 +602,7 @@ impl RaftPeer {
             Work::Persisted { result: Err(error), .. } => {
                 // After a fatal error the process exits. After a refused write (the disk is full) the actor restarts
                 // from what the log actually contains.
-                tracing::error!(target: LOG, shard = %self.replica.shard, error, "failed to write to the log");
+                tracing::error!(shard = %self.replica.shard, error, "failed to write to the log");
                 ctx.stop();
             }
             Work::Read(input) => {

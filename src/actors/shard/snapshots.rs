@@ -14,9 +14,6 @@ use crate::logic::raft::{ChunkWanted, Input, StoreChunk};
 use crate::messages::shard::{PeerMessage, ShardState, Work};
 use crate::storage::{SnapshotMark, SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::snapshots";
-
 /// Reads and writes snapshot chunks for one Raft peer, in the order of its requests.
 #[derive(Clone)]
 pub struct SnapshotIo {
@@ -78,7 +75,7 @@ impl SnapshotIo {
             // The core requested a chunk beyond the end before it knew the number of chunks. The snapshot still exists.
             Ok(None) => None,
             Err(error) => {
-                tracing::error!(target: LOG, snapshot = mark.name, %error, "cannot send a snapshot chunk");
+                tracing::error!(snapshot = mark.name, %error, "cannot send a snapshot chunk");
                 Some(unavailable)
             }
         }
@@ -111,7 +108,7 @@ impl SnapshotIo {
             let (input, complete) = match restored {
                 Ok(complete) => (Input::ChunkStored { transfer, number }, complete),
                 Err(error) => {
-                    tracing::warn!(target: LOG, %snapshot, number, error, "cannot install a snapshot from the leader");
+                    tracing::warn!(%snapshot, number, error, "cannot install a snapshot from the leader");
                     io.open.lock().incoming = None;
                     (Input::SnapshotFailed { transfer }, None)
                 }
@@ -174,7 +171,7 @@ impl SnapshotIo {
             let in_use = open.in_use;
             open.outgoing.take_if(|(mark, _)| *mark != newest && Some(mark.meta.last) != in_use);
             if let Err(error) = io.store.retain(&newest, in_use) {
-                tracing::warn!(target: LOG, %error, "cannot delete old snapshots");
+                tracing::warn!(%error, "cannot delete old snapshots");
             }
         });
     }

@@ -108,8 +108,6 @@ impl FollowArgs {
 fn check(path: &Path, settings: Settings, cluster: &ClusterArgs) -> Result<(), Failure> {
     let problem = if cluster.shard.is_some() {
         "an archive has all shards; leave out --shard"
-    } else if cluster.namespace.is_some() {
-        "an archive has all keys; leave out --namespace"
     } else if archive::line_of(path).is_some() {
         "this is one line of an archive, and a follower chooses its line itself; name the directory of backups, two \
          levels above it"

@@ -55,7 +55,7 @@ impl Load {
             Workload::Get => 100,
             Workload::Mixed => args.read_percent,
         };
-        let prefix = format!("{}{}", args.cluster.namespace.as_deref().unwrap_or_default(), args.key_prefix);
+        let prefix = args.key_prefix.clone();
         let keys = keys(&prefix, args.keys);
         let hot_key = format!("{prefix}hot").into();
         let value = value(args.value_size);

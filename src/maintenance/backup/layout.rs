@@ -154,7 +154,7 @@ impl Layout {
     /// Puts an entry into the queue that clients of the new cluster use. It keeps its token, and the end of its key.
     fn place_lock_entry(&mut self, name: &[u8], saved: LeaseId, entry: &Record) -> Result<(), BackupError> {
         let suffix = &entry.key[name.len() + SEPARATOR.len()..];
-        // A client of a group of the first release puts its prefix before the name of the queue, and so before braces.
+        // A lock that was migrated from a group of the first release has the group's prefix, also before braces.
         let (group, name) = split_group_prefix(name);
         let mut queues = vec![queue_of_lock(name, self.sharding)];
         // With several shards, the locks `a` and `{a}` share a queue. With one, the entry must block both.

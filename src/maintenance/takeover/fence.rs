@@ -17,9 +17,6 @@ use crate::node::platform::environment::NodeFiles;
 use crate::node::platform::identity::{DataDir, RealFiles};
 use crate::storage::{create_durably, replace_file};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::takeover::fence";
-
 const FENCE_FILE: &str = "proxy";
 const FENCE_TEXT: &str = "Quorate uses this directory. This file keeps etcd from starting on it.\n\
     To go back to etcd, run `quorate etcd export FILE --data-dir DIR`, and restore that snapshot.\n";
@@ -59,7 +56,7 @@ impl Fence {
         };
         if let Err(error) = raise() {
             let data_dir = data_dir.display();
-            tracing::warn!(target: LOG, %error, "cannot keep etcd from starting on {data_dir}; make it writable");
+            tracing::warn!(%error, "cannot keep etcd from starting on {data_dir}; make it writable");
         }
         Fence { created: is_new.then_some(path), dir: own_dir.clone() }
     }

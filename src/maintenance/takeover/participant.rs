@@ -27,9 +27,6 @@ use crate::node::platform::disk::storage_failure;
 use crate::node::process::notify;
 use crate::storage::write_first_snapshot;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::takeover::participant";
-
 /// The pause between two requests to a member, and to anything else that listens at its address.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +58,6 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let Data { member, version, progress, committed, replayed, cluster, machine, meta, .. } = data;
     tracing::info!(
-        target: LOG,
         member = %format_args!("{member:x}"),
         %version,
         revision = progress.revision,
@@ -200,7 +196,7 @@ impl Participant {
             (Some((_, plan)), _) => plan,
             (None, store) => {
                 let (machine, meta) = store.expect("a member keeps its store until it accepts one");
-                tracing::info!(target: LOG, "this member has the newest data of a majority, and proposes it");
+                tracing::info!("this member has the newest data of a majority, and proposes it");
                 notify::working("writing the data of etcd");
                 let writer = self.directory.snapshots.create(meta).map_err(storage_failure)?;
                 let write = move || write_first_snapshot(writer, &machine, &|_| {}).map_err(storage_failure);
@@ -232,7 +228,7 @@ impl Participant {
         };
         self.check_included(&plan.cluster.catalog)?;
         if self.directory.plan_of(&plan.cluster.map).is_none() {
-            tracing::info!(target: LOG, "copying the newest data from {address}");
+            tracing::info!("copying the newest data from {address}");
             notify::working(format!("copying the newest data from {address}"));
             let mut writer = self.directory.snapshots.receive(plan.mark().meta).map_err(storage_failure)?;
             loop {
@@ -272,7 +268,7 @@ impl Participant {
             return Err(Failure::new(REMOVED, format!("the member {member:x} was removed from its cluster")));
         };
         self.directory.establish(map, catalog, node)?;
-        tracing::info!(target: LOG, "took over from etcd as {node} of cluster {:?}", map.cluster);
+        tracing::info!("took over from etcd as {node} of cluster {:?}", map.cluster);
         Ok(())
     }
 
@@ -311,7 +307,7 @@ impl Participant {
             notify::waiting(&text);
         }
         if text != self.reported.0 || waited >= REMINDER_INTERVAL {
-            tracing::info!(target: LOG, "{text}");
+            tracing::info!("{text}");
             self.reported = (text, Instant::now());
         }
     }

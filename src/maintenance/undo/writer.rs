@@ -164,7 +164,7 @@ impl<'a> Writer<'a> {
     }
 
     fn shard_of(&self, step: &Step) -> ShardId {
-        self.sharding.shard_of(&self.client.key_in_store(step.key.clone()))
+        self.sharding.shard_of(&step.key)
     }
 
     fn by_shard(&self, steps: Vec<Step>) -> BTreeMap<ShardId, Vec<Step>> {

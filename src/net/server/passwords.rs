@@ -20,9 +20,6 @@ use crate::logic::etcd::accounts::hash_password;
 use crate::net::log_limiter::LogLimiter;
 use crate::net::tls::random_secret;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::net::passwords";
-
 /// The number of attempts that may wait.
 const MAX_WAITING: usize = 1024;
 
@@ -246,7 +243,7 @@ impl Router {
             let user = if is_shown { name } else { "(a long name)" }.escape_debug().to_string();
             let [host, ..] = sources(remote, "");
             if let Some(repeats) = self.context.passwords.failures.admit(&format!("{host} {user}")) {
-                tracing::warn!(target: LOG, %user, %remote, repeats, "login failed");
+                tracing::warn!(%user, %remote, repeats, "login failed");
             }
         }
         outcome

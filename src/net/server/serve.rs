@@ -15,7 +15,6 @@ use super::intake::Intake;
 use super::router::{Announcement, Router};
 use super::watermarks::WatermarkCheck;
 use super::{healing, relay};
-pub use crate::compat::listener::serve;
 use crate::logic::access::Principal;
 use crate::net::connection::Disconnect;
 use crate::net::faults::LinkFaults;
@@ -25,11 +24,7 @@ use crate::net::log_limiter::LogLimiter;
 use crate::net::opening::{OpenError, accept_arrival};
 use crate::net::outbound::{Closing, Outbound, SendError};
 use crate::net::settings::NetSettings;
-use crate::net::translator::Translator;
 use crate::net::transport::Transport;
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::net::serve";
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -37,18 +32,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a client without a login stays connected after it may have turned logins on, so that it gets the answer.
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(10);
 
-/// Performs the handshake, passes incoming packets through a [`Gate`] and sends the responses, until the connection
-/// ends. Dropping the future closes the connection. If the other side is a client, `translator` gets its frames that
-/// are not packets. With a `transport`, a client can be relayed to another node instead.
+/// Performs the handshake, passes incoming packets through the gate and sends the responses, until the connection
+/// ends. Dropping the future closes the connection. With a `transport`, a client can be relayed to another node instead.
 ///
 /// # Errors
 /// If the handshake fails. The error is already logged.
-pub(crate) async fn serve_connection(
+pub async fn serve_connection(
     accepted: NewConnection,
     router: Arc<Router>,
     settings: &NetSettings,
     log: &LogLimiter,
-    translator: Option<Box<dyn Translator>>,
     transport: Option<&dyn Transport>,
 ) -> Result<Disconnect, OpenError> {
     let usage = Arc::new(router.context.clients.count_connection(&accepted.arrival.remote));
@@ -68,7 +61,6 @@ pub(crate) async fn serve_connection(
     usage.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
     if peer == Peer::Client {
         connection.intake = Some(Intake { router: router.clone(), usage: usage.clone() });
-        connection.translator = translator;
     }
     connection.load = Some(router.context.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
@@ -83,7 +75,7 @@ pub(crate) async fn serve_connection(
         // The peer is up, so dial it immediately: Raft replies to it go over this node's own link.
         router.outbound(node).inspect(Outbound::dial_now);
     }
-    tracing::debug!(target: LOG, %peer, %remote, "connected");
+    tracing::debug!(%peer, %remote, "connected");
     if peer == Peer::Client
         && let Some(memory) = router.context.memory.get()
     {
@@ -122,15 +114,15 @@ pub(crate) async fn serve_connection(
     }
     match &end {
         Disconnect::Closed | Disconnect::Stopped | Disconnect::Goodbye(_) => {
-            tracing::debug!(target: LOG, %peer, %remote, %end, "disconnected");
+            tracing::debug!(%peer, %remote, %end, "disconnected");
         }
-        reset if reset.is_hang_up() => tracing::debug!(target: LOG, %peer, %remote, %end, "disconnected"),
+        reset if reset.is_hang_up() => tracing::debug!(%peer, %remote, %end, "disconnected"),
         fault => {
             let frame = if let Disconnect::Codec(error) = fault { Some(discriminant(error)) } else { None };
             let kind = (discriminant(&peer), discriminant(fault), frame);
             if let Some(repeats) = log.admit_as(kind, &fault.to_string()) {
                 let remedy = remedy(fault);
-                tracing::warn!(target: LOG, %peer, %remote, reason = %fault, remedy, repeats, "connection closed");
+                tracing::warn!(%peer, %remote, reason = %fault, remedy, repeats, "connection closed");
             }
         }
     }

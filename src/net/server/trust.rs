@@ -23,9 +23,6 @@ use crate::messages::integrity::IntegrityMessage;
 use crate::net::handshake::Identity;
 use crate::net::wait::wait_until;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::net::router::trust";
-
 /// The parts of a node that the checks need.
 pub(crate) struct TrustSpec {
     /// The random ID of this process.
@@ -180,7 +177,7 @@ impl Trust {
     pub(crate) fn raise_alarm(&self, alarm: Alarm, text: String) {
         let before = self.integrity().alarms.insert(alarm, text.clone());
         if before.as_ref() != Some(&text) {
-            tracing::error!(target: LOG, alarm = alarm.name(), "{text}");
+            tracing::error!(alarm = alarm.name(), "{text}");
         }
     }
 

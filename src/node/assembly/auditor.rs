@@ -22,9 +22,6 @@ use crate::node::exit::Failure;
 use crate::node::platform::environment::NodeFiles;
 use crate::storage::WalHandle;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::auditor";
-
 /// `process` is a random number. No actor may have written to the log yet.
 pub(super) fn trust_spec(
     config: &Config,
@@ -42,14 +39,14 @@ pub(super) fn trust_spec(
         let files = own_files.clone();
         thread.run(move || {
             if let Err(error) = files.write_newer_members(&newer_members) {
-                tracing::warn!(target: LOG, %error, "cannot record which nodes have a newer membership");
+                tracing::warn!(%error, "cannot record which nodes have a newer membership");
             }
         });
     };
     let record = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.
         if let Err(error) = files.write_distrust(Some(&distrust)) {
-            tracing::error!(target: LOG, %error, "cannot record that the data directory must not be used");
+            tracing::error!(%error, "cannot record that the data directory must not be used");
         }
         if distrust.outdated.is_empty() {
             let _ = failures.send(Failure::distrusted(&distrust));

@@ -14,9 +14,6 @@ use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::server::health::probe_health;
 use crate::net::server::router::Router;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::handover";
-
 /// After this time a node stops even if no other node has taken over.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the shards are polled. A handover takes about as long.
@@ -77,7 +74,7 @@ pub(super) async fn hand_over(shards: &[ShardPorts], router: &Router) {
     let mut terms = BTreeMap::new();
     while !advance(shards, router, &mut terms).await {
         if Instant::now() >= deadline {
-            tracing::warn!(target: LOG, "no other node took over leadership within {TIMEOUT:?}; stopping anyway");
+            tracing::warn!("no other node took over leadership within {TIMEOUT:?}; stopping anyway");
             return;
         }
         sleep(POLL_INTERVAL).await;

@@ -11,9 +11,6 @@ use crate::actors::cluster::host_state::Presence;
 use crate::logic::cluster::all_shards;
 use crate::node::platform::environment::NodeFiles;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::old_files";
-
 /// Short, because a new replica receives its data at once.
 const REPLICA_POLL: Duration = Duration::from_millis(50);
 const SPACE_POLL: Duration = Duration::from_secs(5);
@@ -51,9 +48,9 @@ fn free_if_tight(shared: &Shared, files: &dyn NodeFiles) -> bool {
     let stored = shared.resident.load(Ordering::Relaxed).max(bytes);
     if shared.sizing.is_disk_tight(stored, shared.storage.wal.disk_bytes()) {
         match files.delete_damaged() {
-            Ok(()) => tracing::info!(target: LOG, bytes, "deleted set-aside/damaged-* to make room"),
+            Ok(()) => tracing::info!(bytes, "deleted set-aside/damaged-* to make room"),
             Err(error) => {
-                tracing::warn!(target: LOG, %error, "the disk needs the space of set-aside/damaged-*")
+                tracing::warn!(%error, "the disk needs the space of set-aside/damaged-*")
             }
         }
     }

@@ -23,9 +23,6 @@ use crate::node::platform::environment::{Environment, NodeFiles};
 use crate::node::platform::metadata::{Depth, Metadata};
 use crate::storage::{Done, Inspection, ScrubCursor, SnapshotMark, StorageError};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::scrub";
-
 const MAP_FILE: &str = "cluster-map";
 
 /// How often the presence of the files is checked. Each check wakes up to three threads of an idle node.
@@ -121,7 +118,7 @@ impl Scrub {
             }
             was_gone = is_gone;
             if !is_gone && let Err(error) = self.check_storage().await {
-                tracing::debug!(target: LOG, %error, "cannot check the files; will retry");
+                tracing::debug!(%error, "cannot check the files; will retry");
             }
         }
     }
@@ -141,7 +138,7 @@ impl Scrub {
                     integrity.scrubs += 1;
                     integrity.last_scrub_unix_ms = Some((self.wall_clock)());
                 }),
-                Err(error) => tracing::warn!(target: LOG, %error, "the scrub is incomplete"),
+                Err(error) => tracing::warn!(%error, "the scrub is incomplete"),
             }
         }
     }
@@ -191,7 +188,7 @@ impl Scrub {
         }
         let store = &self.shared.storage.snapshots;
         if self.inspect().await?.snapshots.contains(mark) && store.damage(mark).is_none() {
-            tracing::warn!(target: LOG, "{}; replacing the snapshot", error.finding());
+            tracing::warn!("{}; replacing the snapshot", error.finding());
             store.note_damage(mark, error);
             self.count(1);
         }
@@ -252,7 +249,7 @@ impl Scrub {
         let mut new = 0;
         for (name, failure) in failures {
             if !known.contains_key(name) {
-                tracing::warn!(target: LOG, "{name} is damaged or missing; writing it again");
+                tracing::warn!("{name} is damaged or missing; writing it again");
                 new += 1;
             }
             unwritten.extend(
@@ -290,7 +287,7 @@ impl Scrub {
         let mut repairs = 0;
         match &damage {
             None => {
-                tracing::info!(target: LOG, files = count, "damage repaired");
+                tracing::info!(files = count, "damage repaired");
                 findings.open = None;
                 repairs = count;
             }

@@ -9,7 +9,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
-use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
 use crate::net::listener::{Listener, NewConnection, Slots};
@@ -20,9 +19,6 @@ use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
 use crate::node::process::notify;
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::server";
 
 /// How often to try an address that is in use, and the delay in between: a process that is just ending may still
 /// listen on it.
@@ -49,7 +45,7 @@ pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<()
             Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
                 let failure = bind_failure(address, &error);
                 let deadline = *deadline.get_or_insert_with(|| {
-                    tracing::warn!(target: LOG, "{failure}. Waiting up to {NETWORK_TIMEOUT:?} for the network");
+                    tracing::warn!("{failure}. Waiting up to {NETWORK_TIMEOUT:?} for the network");
                     notify::working_if_own_process(&format!("waiting for the network to have {address}"));
                     Instant::now() + NETWORK_TIMEOUT
                 });
@@ -143,17 +139,9 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, accepted: NewConnection, log: Arc<LogLimiter>) {
-        let translator = Box::new(FirstProtocol::new(self.router.me().shards));
         // The end of the connection was already logged.
-        if let Err(error) = serve_connection(
-            accepted,
-            self.router.clone(),
-            &self.net,
-            &log,
-            Some(translator),
-            Some(&*self.transport),
-        )
-        .await
+        if let Err(error) =
+            serve_connection(accepted, self.router.clone(), &self.net, &log, Some(&*self.transport)).await
             && let Some(failure) = reason_to_stop(&error)
         {
             // Only the first failure counts. Nothing receives later ones.

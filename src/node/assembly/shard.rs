@@ -237,9 +237,8 @@ impl Shard {
             resident: self.shared.resident.clone(),
             compaction: settings::compaction(config, replica.shard),
             kept_deletions: self.shared.host_state.kept_deletions(replica.shard),
-            is_detached: false,
         };
-        let build = move |_: &_| KvServer::from_spec(replica.clone(), spec.clone());
+        let build = move |_: &_| KvServer::new(replica.clone(), spec.clone());
         Child::new("kv", build).slot(&self.server)
     }
 }

@@ -14,7 +14,6 @@ use toml::{Spanned, Table, Value};
 
 use super::problems::ConfigProblems;
 use super::{ClusterNode, Config, home, rules};
-use crate::compat::settings::{self, Setting};
 use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
 /// The keys whose values are lists of strings.
@@ -44,29 +43,18 @@ const REQUIRED: [&str; 2] = ["address", "id"];
 
 pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> {
     let mut walk = Walk::new(text, source);
-    let (mut document, errors) = DeTable::parse_recoverable(text);
+    let (document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         walk.malformed(errors);
         return Err(walk.problems);
     }
     let mut values = defaults();
-    let translation = settings::translate(document.get_mut());
-    for Setting { section, key, value, offset } in translation.settings {
-        let path = join(section, key);
-        let line = walk.line(offset);
-        match check_alone(&path, value.into()) {
-            Ok(value) => values[section][key] = value,
-            Err(error) => walk.add(&path, Some(line), error),
-        }
-        walk.lines.insert(path, line);
-    }
     for (name, section) in walk.table(document.get_ref(), &SCHEMA, "") {
         if let (Some(Value::Table(values)), Value::Table(section)) = (values.get_mut(&name), section) {
             values.extend(section);
         }
     }
     let mut config: Config = convert(values.clone().into()).expect("every value was checked alone");
-    config.warnings.extend(translation.warning);
     home::expand(&mut config, &mut walk);
     rules::check(&config, values, &mut walk);
     if walk.problems.problems.is_empty() {

@@ -26,9 +26,6 @@ use crate::net::server::clients::ConnectionUsage;
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::http::connection";
-
 /// How long a connection that is being closed may take for its last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection above the limit may stay open before it is closed, and how long that may take.
@@ -135,7 +132,7 @@ pub(super) async fn serve(
             Some(stream) = new_streams.recv() => streams.push(stream),
             ended = &mut connection => {
                 if let Err(error) = ended {
-                    tracing::debug!(target: LOG, %error, "an HTTP connection ended");
+                    tracing::debug!(%error, "an HTTP connection ended");
                 }
                 break;
             }

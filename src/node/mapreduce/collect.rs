@@ -248,7 +248,6 @@ async fn collect_with(
                     }
                     let attempt = part.location.attempt;
                     tracing::info!(
-                        target: "quorate::node::collect",
                         error = error.to_string(),
                         %attempt,
                         "producing a part of the output again"

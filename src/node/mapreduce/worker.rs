@@ -56,7 +56,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::client::Client;
-use crate::compat;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::features::NEWEST;
 use crate::logic::ids::NodeId;
@@ -123,7 +122,7 @@ impl WorkerOptions {
 /// A running worker, on the current thread's `LocalSet`. A dropped worker stops in the background.
 pub struct Worker {
     root: TreeRef,
-    registry: Arc<compat::supervision::Registry>,
+    registry: Arc<Registry>,
     _watchdog: Watchdog,
     endings: UnboundedReceiver<Failure>,
 }
@@ -199,7 +198,6 @@ impl Worker {
         let registry = Registry::new(fastrand::u64(..));
         let watchdog = end_when_blocked(&registry, hang_timeout).map_err(no_thread)?;
         let root = root.start_in(&registry);
-        let registry = compat::supervision::Registry::wrap(&registry);
         let worker = Worker { root, registry, _watchdog: watchdog, endings };
         match worker.root.ready().await {
             Ok(()) => Ok(worker),
@@ -208,7 +206,7 @@ impl Worker {
     }
 
     /// Returns the registry of its actors, for their states and for fault injection.
-    pub fn registry(&self) -> &Arc<compat::supervision::Registry> {
+    pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
     }
 
@@ -234,7 +232,7 @@ async fn find_cluster(options: &WorkerOptions) -> Result<String, Failure> {
             Err(error @ ClerkError::PermissionDenied(_)) => return Err(mapreduce::no_cluster(error)),
             // The nodes may be starting, too.
             Err(error) => {
-                tracing::warn!(target: "quorate::node::worker", %error, "the cluster is not available; retrying")
+                tracing::warn!(%error, "the cluster is not available; retrying")
             }
         }
         sleep(RETRY_INTERVAL).await;

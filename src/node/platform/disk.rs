@@ -13,9 +13,6 @@ use crate::node::config::Config;
 use crate::node::exit::{DAMAGED, Failure, INTERNAL, UNAVAILABLE};
 use crate::storage::{DiskFaults, LogOptions, LogWriter, Recovered, SnapshotStore, StorageError, WalHandle};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::disk";
-
 /// The log and the snapshots of a node.
 pub(crate) struct Storage {
     pub(crate) wal: WalHandle,
@@ -56,7 +53,7 @@ impl Storage {
             files.record_log()?;
         }
         for note in &recovered.notes {
-            tracing::warn!(target: LOG, "{note}");
+            tracing::warn!("{note}");
         }
         let rate = Some(config.storage.snapshot_rate_bytes_per_s).filter(|rate| *rate > 0);
         let snapshots = SnapshotStore::open(snapshots, rate).map_err(storage_failure)?;

@@ -18,7 +18,6 @@ use super::volume::check_mounted;
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
-use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::NewerMembers;
 use crate::logic::ids::NodeId;
@@ -30,9 +29,6 @@ use crate::storage::{
     Disk, DiskFaults, Fatal, Load, LogOptions, LogWriter, OpenDir, RealDisk, Recovered, StorageError,
     WalHandle,
 };
-
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::environment";
 
 /// The environment of one node.
 pub trait Environment {
@@ -108,11 +104,7 @@ pub trait Environment {
     ///
     /// # Errors
     /// If no thread can be started.
-    fn start_watchdog(
-        &self,
-        config: &Config,
-        registry: &Arc<compat::supervision::Registry>,
-    ) -> io::Result<Box<dyn Any>>;
+    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>>;
 
     /// Returns the observer of the shards' actors.
     fn observer(&self) -> ObserverHandle;
@@ -314,7 +306,7 @@ impl Environment for OperatingSystem {
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure> {
         if std::env::var_os(WARNED_VARIABLE).is_none() {
             for warning in &config.warnings {
-                tracing::warn!(target: LOG, "configuration: {warning}");
+                tracing::warn!("configuration: {warning}");
             }
         }
         check_mounted(config, Some(id), &config.data_dir(id))?;
@@ -325,7 +317,6 @@ impl Environment for OperatingSystem {
         let is_founder = config.cluster_node(id).is_some();
         if let Some(map) = data.files().read_map()?.filter(|map| is_founder && map.shards != configured) {
             tracing::warn!(
-                target: LOG,
                 "cluster.shards = {configured} has no effect: the cluster was created with {}; to change the number, \
                  restore a backup to a new cluster",
                 map.shards
@@ -365,12 +356,8 @@ impl Environment for OperatingSystem {
         Background::start(name)
     }
 
-    fn start_watchdog(
-        &self,
-        config: &Config,
-        registry: &Arc<compat::supervision::Registry>,
-    ) -> io::Result<Box<dyn Any>> {
-        Ok(Box::new(end_when_blocked(registry.inner(), settings::hang_timeout(config))?))
+    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>> {
+        Ok(Box::new(end_when_blocked(registry, settings::hang_timeout(config))?))
     }
 
     fn observer(&self) -> ObserverHandle {
@@ -389,7 +376,7 @@ pub(crate) fn end_when_blocked(registry: &Arc<Registry>, limit: Duration) -> io:
             std::process::exit(INTERNAL.into());
         };
         if std::thread::Builder::new().name("end".to_owned()).spawn(end).is_ok() {
-            tracing::error!(target: LOG, %actor, "a thread is blocked; the process ends");
+            tracing::error!(%actor, "a thread is blocked; the process ends");
             logging::flush();
             if !tracing::dispatcher::has_been_set() {
                 // A program that contains a node may have no logger, but must not end without a message.

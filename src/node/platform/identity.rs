@@ -34,9 +34,6 @@ use self::files::{LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE};
 pub(super) use self::modes::make_private;
 pub(crate) use self::renewal::{DistrustedDir, Owner, SET_ASIDE, damaged_bytes, delete_damaged};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::identity";
-
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;
 
@@ -226,7 +223,7 @@ impl DataDir {
         let set_aside = self.path.join(SET_ASIDE);
         if fs::remove_dir(&set_aside).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty) {
             let kept = set_aside.display();
-            tracing::warn!(target: LOG, "{kept} is kept, because it may have writes that the cluster lacks");
+            tracing::warn!("{kept} is kept, because it may have writes that the cluster lacks");
         }
         Ok(())
     }

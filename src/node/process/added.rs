@@ -16,9 +16,6 @@ use crate::net::server::router::Router;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::added";
-
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,7 +49,7 @@ pub(crate) async fn join_if_added(
         if let Some(obstacle) = obstacle
             && log.admit(&obstacle).is_some()
         {
-            tracing::warn!(target: LOG, "this node cannot join its cluster yet: {obstacle}");
+            tracing::warn!("this node cannot join its cluster yet: {obstacle}");
         }
     }
 }
@@ -82,7 +79,7 @@ async fn ask(
     let assigned = match client.change_cluster(change).await {
         Ok(map) => {
             if let Some(advice) = advise_spare(config, &map, me.node) {
-                tracing::warn!(target: LOG, "{advice}");
+                tracing::warn!("{advice}");
             }
             map.node_of(me.store)
         }

@@ -27,9 +27,6 @@ use crate::node::exit::Failure;
 use crate::node::platform::environment::NodeFiles;
 use crate::node::platform::identity::Owner;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::damaged";
-
 /// How long a node waits for a call if it knows of no majority that could heal it. Links dial once a second.
 const SHORT_WAIT: Duration = Duration::from_secs(3);
 /// How often the log says what the node waits for.
@@ -138,7 +135,7 @@ impl DamagedNode {
         loop {
             tokio::select! {
                 biased;
-                _ = reports.tick() => tracing::warn!(target: LOG, "this node {}", self.note()),
+                _ = reports.tick() => tracing::warn!("this node {}", self.note()),
                 () = &mut short_wait, if !self.expects_majority.get() => {
                     if self.expects_majority.get() {
                         continue;

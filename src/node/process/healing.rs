@@ -21,9 +21,6 @@ use crate::node::platform::identity::{DistrustedDir, RealFiles, check_unused, ra
 use crate::node::platform::volume::check_mounted;
 use crate::node::security::{check_exposure, peer_transport};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::healing";
-
 /// Calls `run`, and again after each heal. `founder` is the ID of the node in the configuration, if it is listed.
 pub(super) fn run_and_heal(
     config: &Config,
@@ -60,7 +57,7 @@ pub(super) fn run_and_heal(
             Some(Ok(Healed { node: id, store, map, catalog, distrust })) => {
                 notify::working("setting its old files aside");
                 let kept = dir.renew(&distrust, &map, &catalog, id, store)?;
-                tracing::warn!(target: LOG, old_files = %kept.display(), "the cluster refills this node");
+                tracing::warn!(old_files = %kept.display(), "the cluster refills this node");
             }
             Some(Err(NotHealed::Refused(HealError::TooOften(limit)))) => {
                 return Err(explain(&failure, &path, &HealError::TooOften(limit).into()));
@@ -68,7 +65,7 @@ pub(super) fn run_and_heal(
             // It may be a new node after all, which the cluster admits or refuses by its usual rules.
             Some(Err(why)) if node.is_empty => {
                 drop(dir);
-                tracing::warn!(target: LOG, "this node does not heal: {why}");
+                tracing::warn!("this node does not heal: {why}");
                 let mut config = config.clone();
                 config.healing.enabled = false;
                 return run(config);
@@ -102,7 +99,7 @@ fn check_unexpected(config: &Config, founder: Option<NodeId>, files: &RealFiles)
         let mut config = config.clone();
         avoid_loopback(&mut config, founder.unwrap_or(NodeId(0)), None).await;
         let transport = peer_transport(TcpTransport::shared(), &config)?;
-        tracing::info!(target: LOG, "listening for an existing cluster before creating one");
+        tracing::info!("listening for an existing cluster before creating one");
         if node.is_expected(&config, &*transport).await { Err(failure) } else { Ok(()) }
     };
     System::new().block_on(unless_stopped("created its cluster", listening))
@@ -145,7 +142,7 @@ async fn answer_probes(node: &DamagedNode, config: &Config, transport: &dyn Tran
         let native_address = node.addresses(config).into_iter().next().unwrap_or_default();
         match transport.bind(&address).await {
             Ok(acceptor) => waiting::serve(connections(acceptor), config, &native_address).await,
-            Err(error) => tracing::warn!(target: LOG, address, %error, "cannot answer probes while waiting"),
+            Err(error) => tracing::warn!(address, %error, "cannot answer probes while waiting"),
         }
     }
     std::future::pending().await

@@ -18,9 +18,6 @@ use crate::node::platform::environment::NodeFiles;
 use crate::node::platform::identity::{DataDir, OwnFiles, check_unused};
 use crate::node::security;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::join";
-
 /// How long a node tries to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long it then waits until the cluster has recorded its zone.
@@ -71,7 +68,7 @@ pub async fn join(
     files.check_in_place()?;
     // The map comes first: a directory with an identity but no map would be that of a founder.
     drop(DataDir::open(dir, &cluster, node)?);
-    tracing::info!(target: LOG, "joined cluster {cluster:?} as {node}");
+    tracing::info!("joined cluster {cluster:?} as {node}");
     Ok((cluster, node))
 }
 
@@ -94,7 +91,7 @@ pub(crate) async fn enter(
         crate::client::environment::token().map_err(|error| Failure::usage(error.to_string()))?
     };
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
-    tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
+    tracing::info!(address, "joining the cluster at {}", endpoints.join(", "));
     let map = client.await_cluster().await.map_err(|error| unavailable(endpoints, &error))?;
     if map.level > config.internal.level {
         let version = env!("CARGO_PKG_VERSION");

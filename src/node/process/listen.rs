@@ -15,9 +15,6 @@ use crate::net::transport::{Acceptor, BoxFuture, Stream, Transport, resolve};
 use crate::node::config::Config;
 use crate::node::security::is_loopback;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::listen";
-
 /// A name that is not resolved within this time counts as unknown.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -77,7 +74,6 @@ pub(crate) async fn avoid_loopback(config: &mut Config, id: NodeId, map: Option<
     let others = join_all(others.into_values().map(|other| resolve_to_loopback(other))).await;
     if others.iter().all(Option::is_some) {
         tracing::info!(
-            target: LOG,
             "{address} is {loopback} on this machine, so other machines cannot connect; set listen.address if they \
              should"
         );
@@ -87,7 +83,6 @@ pub(crate) async fn avoid_loopback(config: &mut Config, id: NodeId, map: Option<
         if loopback.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     config.listen.address = SocketAddr::new(all, loopback.port()).to_string();
     tracing::info!(
-        target: LOG,
         "{address} is {loopback} on this machine, which other nodes cannot reach, so this node listens on all \
          interfaces; set listen.address to choose one"
     );

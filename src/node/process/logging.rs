@@ -17,9 +17,6 @@ use super::journal;
 use crate::node::config::{LogConfig, LogFormat, check_level};
 use crate::node::exit::{Failure, no_thread};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::logging";
-
 /// The environment variable that overrides `log.level`.
 pub const LEVEL_VARIABLE: &str = "QUORATE_LOG";
 
@@ -104,7 +101,7 @@ pub(crate) fn init_with(
     let _ = SET_FILTER.set(set_filter);
     // The default hook writes to standard error directly, and would block there.
     std::panic::set_hook(Box::new(|info| {
-        tracing::error!(target: LOG, "{info}");
+        tracing::error!("{info}");
         // The process may be about to end.
         flush();
     }));
@@ -133,18 +130,11 @@ pub(crate) fn set_level(level: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Extends directives such as `quorate=info` to the supervision crate, whose lines were released under another target.
+/// Extends a directive such as `quorate=info` to the supervision crate. Of two directives for one target the later
+/// applies, so the user's own go last.
 fn with_supervision(level: &str) -> String {
-    const RELEASED: &str = "quorate::actors::supervision";
-    let mut directives: Vec<_> =
-        level.split(',').filter_map(|directive| directive.trim().split_once('=')).collect();
-    // Of two directives for one target the later applies, so the more specific goes last, and the user's own after all.
-    directives.sort_by_key(|(target, _)| target.len());
-    let added = directives.into_iter().filter_map(|(target, level)| {
-        let module = target.strip_prefix(RELEASED).or(RELEASED.starts_with(target).then_some(""))?;
-        Some(format!("actix_supervision{module}={level},"))
-    });
-    added.collect::<String>() + level
+    let levels = level.split(',').filter_map(|directive| directive.trim().strip_prefix("quorate="));
+    levels.map(|level| format!("actix_supervision={level},")).collect::<String>() + level
 }
 
 /// Waits until the log is written, at most for [`FLUSH_TIMEOUT`].
@@ -205,12 +195,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directives_for_the_released_target_cover_the_supervision_crate() {
+    fn a_directive_for_quorate_covers_the_supervision_crate() {
         for (level, added) in [
             ("info,quorate::net=debug", ""),
             ("warn, quorate=trace", "actix_supervision=trace,"),
-            ("quorate::actors=off,quorate=info", "actix_supervision=info,actix_supervision=off,"),
-            ("quorate::actors::supervision::runner=debug", "actix_supervision::runner=debug,"),
+            ("quorate::actors=off,quorate=info", "actix_supervision=info,"),
         ] {
             assert_eq!(with_supervision(level), format!("{added}{level}"));
         }

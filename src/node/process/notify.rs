@@ -19,9 +19,6 @@ use std::time::{Duration, Instant};
 
 use crate::node::platform::sandbox::is_under_systemd;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::notify";
-
 /// The environment variable with the socket of the service manager.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The file in the unit's runtime directory with the `SERVICE_RESULT` of the previous process.
@@ -101,7 +98,7 @@ fn start() -> Option<Sender<Event>> {
     let (events, inbox) = channel();
     let thread = std::thread::Builder::new().name("notify".to_owned()).spawn(move || run(&socket, &inbox));
     if let Err(error) = thread {
-        tracing::warn!(target: LOG, %error, "cannot start the thread that notifies the service manager");
+        tracing::warn!(%error, "cannot start the thread that notifies the service manager");
         return None;
     }
     Some(events)
@@ -122,7 +119,6 @@ fn run(socket: &OsStr, inbox: &Receiver<Event>) {
                 && !std::mem::replace(&mut has_warned, true)
             {
                 tracing::warn!(
-                    target: LOG,
                     socket = %socket.display(),
                     %error,
                     "cannot notify the service manager; check {SOCKET_VARIABLE}"
@@ -172,7 +168,7 @@ impl Start {
         let has_waited = self.waiting_since.is_some_and(|since| now - since >= SECOND_WAIT);
         if is_ready || (!self.is_over && self.is_second && has_waited) {
             if !is_ready {
-                tracing::warn!(target: LOG, status = self.status, "the start ends, but this node does not serve yet");
+                tracing::warn!(status = self.status, "the start ends, but this node does not serve yet");
             }
             self.is_over = true;
             messages.push(READY.to_owned());

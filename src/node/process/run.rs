@@ -25,9 +25,6 @@ use crate::node::platform::environment::{NodeFiles, OperatingSystem};
 use crate::node::platform::identity::{DataDir, RealFiles};
 use crate::node::security::{check_exposure, peer_transport};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::run";
-
 /// How long a graceful stop may take before the process ends anyway. `quorate up` and Docker wait 10 seconds.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -93,7 +90,6 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
         let mut stop = pin!(stop_signal()?);
         let starting = report_periodically(Duration::from_secs(30), || {
             tracing::warn!(
-                target: LOG,
                 "the node is still starting; reading a large log takes a while, but the disk may also be stuck"
             );
         });
@@ -113,7 +109,7 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
         drop(starting);
         let dir = std::path::absolute(config.data_dir(id)).unwrap_or_else(|_| config.data_dir(id));
         let version = env!("CARGO_PKG_VERSION");
-        tracing::info!(target: LOG, node = id.0, version, data_dir = %dir.display(), "node is up");
+        tracing::info!(node = id.0, version, data_dir = %dir.display(), "node is up");
         let router = node.router();
         let ready = status::report(node.ready(), &router);
         let joining = async {
@@ -137,7 +133,6 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
         };
         if is_down.is_err() {
             tracing::warn!(
-                target: LOG,
                 "the node did not stop within {STOP_TIMEOUT:?}; exiting anyway, acknowledged writes are on disk"
             );
         }
@@ -194,7 +189,7 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!(target: LOG, "stopping");
+        tracing::info!("stopping");
         notify::ending("");
     })
 }

@@ -128,7 +128,7 @@ impl Nemesis {
 
     /// A random actor of a node; `None` if it has none.
     fn random_actor(&self, node: NodeId) -> Option<(Arc<Registry>, String)> {
-        let registry = self.cluster().actors(node)?;
+        let registry = self.cluster().registry(node)?;
         let mut actors = registry.actors();
         (!actors.is_empty()).then(|| (registry, actors.swap_remove(self.draw(actors.len()))))
     }

@@ -756,26 +756,6 @@ const _: () = { fn f<'a>(a0: &'a quorate::logic::access::Users, a1: &quorate::cl
 const _: () = { fn f<'s>(a0: &'s quorate::logic::capacity::StoreLimit, a1: quorate::client::NodeId) -> std::string::String { <quorate::logic::capacity::StoreLimit>::name(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorate::logic::capacity::StoreLimit, a1: quorate::client::NodeId) -> std::string::String { <quorate::logic::capacity::StoreLimit>::remedy(a0, a1) } };
 const _: () = { fn f(a0: u64, a1: usize, a2: std::vec::Vec<(quorate::client::NodeId,quorate::logic::capacity::StoreLimit,)>) -> std::option::Option<(quorate::client::NodeId,quorate::logic::capacity::StoreLimit,)> { quorate::logic::capacity::common_limit(a0, a1, a2) } };
-const _: () = { fn f(x: &quorate::logic::clerk::Action) { match x {
-    quorate::logic::clerk::Action::Write { 0: f0 } => { let _: *const quorate::client::Command = f0; }
-    quorate::logic::clerk::Action::Read { op: f0, consistency: f1, wait_ms: f2, node: f3 } => { let _: *const quorate::client::Op = f0; let _: *const quorate::client::Consistency = f1; let _: *const u32 = f2; let _: *const std::option::Option<quorate::client::NodeId> = f3; }
-    quorate::logic::clerk::Action::Admin { request: f0, node: f1 } => { let _: *const quorate::messages::admin::AdminRequest = f0; let _: *const std::option::Option<quorate::client::NodeId> = f1; }
-    quorate::logic::clerk::Action::MapReduce { 0: f0 } => { let _: *const quorate::messages::mapreduce::MapReduceRequest = f0; }
-} } };
-const _: () = { fn f(x: &quorate::logic::clerk::Call) { match x {
-    quorate::logic::clerk::Call { id: f0, shard: f1, action: f2, deadline: f3, fail_fast: f4 } => { let _: *const quorate::logic::clerk::CallId = f0; let _: *const std::option::Option<quorate::client::ShardId> = f1; let _: *const quorate::logic::clerk::Action = f2; let _: *const std::option::Option<std::time::Duration> = f3; let _: *const bool = f4; }
-} } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Clerk) -> std::option::Option<quorate::client::Sharding> { <quorate::logic::clerk::Clerk>::sharding(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Clerk) -> std::vec::Vec<quorate::client::LeaseId> { <quorate::logic::clerk::Clerk>::sessions(a0) } };
-const _: () = { fn f(x: &quorate::logic::clerk::Input) { match x {
-    quorate::logic::clerk::Input::Call { 0: f0 } => { let _: *const quorate::logic::clerk::Call = f0; }
-    quorate::logic::clerk::Input::Abandon { 0: f0 } => { let _: *const std::vec::Vec<quorate::logic::clerk::CallId> = f0; }
-    quorate::logic::clerk::Input::Response { from: f0, response: f1 } => { let _: *const quorate::logic::clerk::EndpointId = f0; let _: *const quorate::messages::client::Response = f1; }
-    quorate::logic::clerk::Input::LinkUp { endpoint: f0, welcome: f1 } => { let _: *const quorate::logic::clerk::EndpointId = f0; }
-    quorate::logic::clerk::Input::Nodes { 0: f0 } => { let _: *const std::vec::Vec<(quorate::client::NodeId,std::string::String,)> = f0; }
-    quorate::logic::clerk::Input::LinkDown { endpoint: f0, reason: f1, is_rejection: f2 } => { let _: *const quorate::logic::clerk::EndpointId = f0; let _: *const std::string::String = f1; let _: *const bool = f2; }
-    quorate::logic::clerk::Input::Tick => {  }
-} } };
 use quorate::logic::clerk_error as _;
 use quorate::logic::clerk_error::ClerkError as _;
 const _: () = { fn f(x: &quorate::logic::cluster::ClusterChange) { match x {

@@ -1,4 +1,4 @@
-"""Raw requests in the protocol of c8b55f2, and conversations that two clusters must answer alike.
+"""Raw requests in the protocol of c8b55f2, and conversations, which keep them with their results.
 
 A conversation is JSON. Bytes are strings that begin with `b:` and have one character for each byte. The IDs of leases
 and sessions differ between clusters, so `id:N` stands for the Nth that a response has named.
@@ -11,7 +11,7 @@ from typing import Any, TypedDict
 
 import msgpack
 
-from cluster import DEADLINE_S, Cluster, Failure, expect
+from cluster import DEADLINE_S, Cluster, Failure
 
 
 class Step(TypedDict):
@@ -73,10 +73,6 @@ class Conversation:
 
     def read(self, query: Any, group: int = 1) -> Any:
         return self.ask({"Read": {"query": query}}, group)
-
-    def replay(self, steps: list[Step]) -> None:
-        for step in steps:
-            expect(self.ask(step["body"], step["group"]), step["result"], f"result of {step['body']}")
 
     def with_ids(self, value: Any) -> Any:
         """Replaces `id:N` with the ID, for another conversation with the same data."""

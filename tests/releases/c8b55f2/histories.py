@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 from cluster import Cluster, Program, expect, wait_for
-from first_protocol import Connection, Conversation, Step
+from first_protocol import Connection, Conversation
 
 DAY_MS = 24 * 3600 * 1000
 GROUPS = (1, 2)
@@ -107,25 +107,6 @@ class Client:
                 return {"Fence": {"lock": f"b:lock{rng.randrange(3)}", "token": token}}
         lifetimes = ["Forever", {"Ttl": self._ttl_ms(rng.randrange(30))}, *({"Lease": lease} for lease in leases[-2:])]
         return {"Put": {"key": key, "value": value, "expect": condition, "lifetime": rng.choice(lifetimes)}}
-
-
-def converse(cluster: Cluster, seed: int, length: int) -> list[Step]:
-    """Returns a conversation with an empty cluster, in which nothing depends on time."""
-    rng, conversation = random.Random(seed), Conversation(cluster)
-    client = Client(conversation, rng)
-    while len(conversation.steps) < length:
-        client.step()
-        page = {"max_keys": rng.randrange(4), "max_bytes": rng.choice([0, 5]), "keys_only": rng.random() < 0.3}
-        first, second = rng.choice(KEYS), rng.choice([None, *KEYS])
-        queries = [
-            {"Get": {"key": first}},
-            {"Range": {"start": first, "end": second, **page}},
-            {"Prefix": {"prefix": first, "after": second, **page}},
-        ]
-        conversation.read(rng.choice(queries))
-    client.send("CloseSession")
-    client.send(put("b:late"))
-    return conversation.steps
 
 
 def lead(cluster: Cluster, old: Program, group: int, node: int) -> None:

@@ -13,7 +13,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "script"))
 
 import build  # noqa: E402
-from histories import converse, make_data, old_cluster  # noqa: E402
+from histories import make_data, old_cluster  # noqa: E402
 
 
 def write_lines(name: str, values: list[Any]) -> None:
@@ -27,9 +27,6 @@ def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 def main() -> None:
     old = build.release(HERE.name, Path(sys.argv[1]) if len(sys.argv) > 1 else None, exact=True)
-    with old_cluster() as cluster:
-        cluster.start(old)
-        write_lines("conversation.jsonl", converse(cluster, seed=1, length=500))
     with old_cluster(groups=2) as cluster:
         found = make_data(cluster, old, seed=1, length=600)
         write_lines("data.jsonl", [found["locks"], *found["steps"]])

@@ -57,7 +57,6 @@ const _: () = { fn f<'s>(a0: &'s quorate::Client, a1: quorate::logic::ids::NodeI
 const _: () = { fn f<'s>(a0: &'s quorate::Client, a1: quorate::logic::ids::ShardId) -> quorate::Client { <quorate::Client>::with_shard(a0, a1) } };
 const _: () = { async fn f<'s>(a0: &'s quorate::Client) -> std::result::Result<quorate::logic::kv::Sharding, quorate::Error> { <quorate::Client>::sharding(a0).await } };
 const _: () = { async fn f(a0: quorate::Client) -> std::result::Result<(), quorate::Error> { <quorate::Client>::close(a0).await } };
-const _: () = { async fn f<'s>(a0: &'s quorate::Client, a1: quorate::logic::clerk::Action) -> std::result::Result<quorate::messages::client::Answer, quorate::Error> { <quorate::Client>::call(a0, a1).await } };
 const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::Client>; };
 use quorate::ClientOptions as _;
 const _: () = { fn f(x: &quorate::ClientOptions) { match x {
@@ -91,9 +90,6 @@ const _: () = { fn f(x: &quorate::actors::admin::Admin) { match x {
 const _: () = { fn f(a0: quorate::actors::admin::AdminSpec) -> quorate::actors::admin::Admin { <quorate::actors::admin::Admin>::new(a0) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::caller::Incoming> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::admin::Admin>; };
 use quorate::actors::admin::AdminSpec as _;
-const _: () = { fn f(x: &quorate::actors::admin::AdminSpec) { match x {
-    quorate::actors::admin::AdminSpec { node: f0, level: f1, clock: f2, registry: f3, root: f4, shards: f5, host_state: f6, disk_use: f7, memory_used: f8, notes: f9, chaos: f10 } => { let _: *const quorate::logic::ids::NodeId = f0; let _: *const quorate::logic::features::Level = f1; let _: *const quorate::actors::clock::NodeClock = f2; let _: *const std::sync::Arc<quorate::actors::supervision::Registry> = f3; let _: *const std::string::String = f4; let _: *const std::vec::Vec<quorate::actors::admin::ShardPorts> = f5; let _: *const std::sync::Arc<quorate::actors::host_state::HostState> = f6; let _: *const quorate::actors::admin::DiskUse = f7; let _: *const fn() -> u64 = f8; let _: *const std::vec::Vec<std::string::String> = f9; let _: *const std::option::Option<quorate::actors::admin::ChaosTools> = f10; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::admin::AdminSpec>; };
 use quorate::actors::admin::ChaosTools as _;
 const _: () = { fn f(x: &quorate::actors::admin::ChaosTools) { match x {
@@ -109,9 +105,6 @@ const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Syn
 use quorate::actors::admin::PeerLinkFaults as _;
 const _: () = { fn f(x: &quorate::actors::admin::PeerLinkFaults) { let _: *const std::sync::Arc<std::sync::Mutex<std::collections::BTreeMap<quorate::logic::ids::NodeId, std::sync::Arc<quorate::net::faults::LinkFaults>>>> = x; } };
 use quorate::actors::admin::ShardPorts as _;
-const _: () = { fn f(x: &quorate::actors::admin::ShardPorts) { match x {
-    quorate::actors::admin::ShardPorts { shard: f0, peer: f1, applier: f2, transfer: f3, freeze: f4 } => { let _: *const quorate::logic::ids::ShardId = f0; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ObservePeer> = f1; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ObserveApplier> = f2; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::PeerMessage> = f3; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::Freeze> = f4; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::admin::ShardPorts>; };
 use quorate::actors::applier as _;
 use quorate::actors::applier::Applier as _;
@@ -143,7 +136,6 @@ use quorate::actors::caller::Incoming as _;
 const _: () = { fn f(x: &quorate::actors::caller::Incoming) { match x {
     quorate::actors::caller::Incoming { 0: f0 } => { let _: *const std::collections::VecDeque<quorate::net::router::Ask> = f0; }
 } } };
-const _: () = { fn f(a0: quorate::actors::supervision::Port<quorate::actors::caller::Incoming>) -> quorate::net::router::Sink<quorate::net::router::Ask> { <quorate::actors::caller::Incoming>::sink(a0) } };
 const _: () = { fn f<T: actix::Message + std::marker::Send + std::marker::Sync + std::ops::Drop>() {} let _ = f::<quorate::actors::caller::Incoming>; };
 use quorate::actors::clerk as _;
 use quorate::actors::clerk::ClerkActor as _;
@@ -153,14 +145,8 @@ const _: () = { fn f(x: &quorate::actors::clerk::ClerkActor) { match x {
 const _: () = { fn f(a0: quorate::actors::clerk::ClerkSettings) -> quorate::actors::clerk::ClerkActor { <quorate::actors::clerk::ClerkActor>::new(a0) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::clerk::Invoke> + actix::Handler<quorate::actors::clerk::KnownSharding> + actix::Handler<quorate::actors::clerk::OpenSessions> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::clerk::ClerkActor>; };
 use quorate::actors::clerk::ClerkSettings as _;
-const _: () = { fn f(x: &quorate::actors::clerk::ClerkSettings) { match x {
-    quorate::actors::clerk::ClerkSettings { clerk: f0, net: f1, transport: f2, token: f3 } => { let _: *const quorate::logic::clerk::ClerkOptions = f0; let _: *const quorate::net::NetSettings = f1; let _: *const std::sync::Arc<dyn quorate::net::transport::Transport> = f2; let _: *const quorate::logic::access::Token = f3; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::clerk::ClerkSettings>; };
 use quorate::actors::clerk::Invoke as _;
-const _: () = { fn f(x: &quorate::actors::clerk::Invoke) { match x {
-    quorate::actors::clerk::Invoke { shard: f0, action: f1, deadline: f2, fail_fast: f3, reply: f4 } => { let _: *const std::option::Option<quorate::logic::ids::ShardId> = f0; let _: *const quorate::logic::clerk::Action = f1; let _: *const std::option::Option<std::time::Duration> = f2; let _: *const bool = f3; let _: *const tokio::sync::oneshot::Sender<quorate::logic::clerk::Outcome> = f4; }
-} } };
 const _: () = { fn f<T: actix::Message + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::clerk::Invoke>; };
 use quorate::actors::clerk::KnownSharding as _;
 const _: () = { fn f(x: &quorate::actors::clerk::KnownSharding) { match x {
@@ -198,9 +184,6 @@ const _: () = { fn f(x: &quorate::actors::controller::Controller) { match x {
 const _: () = { fn f(a0: quorate::actors::controller::ControllerSpec) -> quorate::actors::controller::Controller { <quorate::actors::controller::Controller>::new(a0) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::caller::Incoming> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::controller::Controller>; };
 use quorate::actors::controller::ControllerSpec as _;
-const _: () = { fn f(x: &quorate::actors::controller::ControllerSpec) { match x {
-    quorate::actors::controller::ControllerSpec { peer: f0, store: f1, router: f2, first_token: f3 } => { let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ObservePeer> = f0; let _: *const quorate::actors::store::LocalStore = f1; let _: *const std::sync::Arc<quorate::net::router::Router> = f2; let _: *const std::option::Option<std::sync::Arc<dyn quorate::actors::controller::FirstToken>> = f3; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::controller::ControllerSpec>; };
 use quorate::actors::controller::FirstToken as _;
 const _: () = { struct S; impl quorate::actors::controller::FirstToken for S {
@@ -226,9 +209,6 @@ const _: () = { fn f(x: &quorate::actors::host::Host) { match x {
 const _: () = { fn f(a0: quorate::actors::host::HostSpec) -> quorate::actors::host::Host { <quorate::actors::host::Host>::new(a0) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::host::HostStateChanged> + actix::Handler<quorate::actors::host::UnknownReplicas> + actix::Handler<quorate::messages::shard::ReplicaRemoved> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::host::Host>; };
 use quorate::actors::host::HostSpec as _;
-const _: () = { fn f(x: &quorate::actors::host::HostSpec) { match x {
-    quorate::actors::host::HostSpec { groups: f0, router: f1, host_state: f2, wal: f3, snapshots: f4, snapshot_writer: f5, disk: f6, save: f7, replicas: f8, assemble: f9, links: f10, link: f11, stop_node: f12 } => { let _: *const quorate::logic::cluster::Groups = f0; let _: *const std::sync::Arc<quorate::net::router::Router> = f1; let _: *const std::sync::Arc<quorate::actors::host_state::HostState> = f2; let _: *const quorate::storage::WalHandle = f3; let _: *const quorate::storage::SnapshotStore = f4; let _: *const quorate::actors::background::Background = f5; let _: *const quorate::actors::background::Background = f6; let _: *const quorate::actors::host::SaveMap = f7; let _: *const quorate::actors::supervision::SupervisorRef = f8; let _: *const std::sync::Arc<dyn std::ops::Fn(quorate::logic::ids::ShardId, quorate::storage::RecoveredShard) -> quorate::actors::supervision::Child + std::marker::Send + std::marker::Sync> = f9; let _: *const quorate::actors::supervision::SupervisorRef = f10; let _: *const std::sync::Arc<dyn std::ops::Fn(quorate::logic::ids::NodeId) -> quorate::actors::supervision::Child + std::marker::Send + std::marker::Sync> = f11; let _: *const std::sync::Arc<dyn std::ops::Fn(quorate::actors::host::ExitReason) + std::marker::Send + std::marker::Sync> = f12; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::host::HostSpec>; };
 use quorate::actors::host::HostStateChanged as _;
 const _: () = { fn f(x: &quorate::actors::host::HostStateChanged) { match x {
@@ -268,20 +248,10 @@ use quorate::actors::kv_server::KvServer as _;
 const _: () = { fn f(x: &quorate::actors::kv_server::KvServer) { match x {
     quorate::actors::kv_server::KvServer { .. } => {  }
 } } };
-const _: () = { fn f(a0: quorate::actors::replica::Replica, a1: quorate::actors::kv_server::KvServerSpec) -> quorate::actors::kv_server::KvServer { <quorate::actors::kv_server::KvServer>::new(a0, a1) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::caller::Incoming> + actix::Handler<quorate::messages::shard::ServerMessage> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::kv_server::KvServer>; };
-use quorate::actors::kv_server::KvServerSpec as _;
-const _: () = { fn f(x: &quorate::actors::kv_server::KvServerSpec) { match x {
-    quorate::actors::kv_server::KvServerSpec { sharding: f0, limits: f1, max_pending_requests: f2, max_pending_bytes: f3, max_uncommitted_bytes: f4, timings: f5 } => { let _: *const quorate::logic::kv::Sharding = f0; let _: *const quorate::logic::kv::Limits = f1; let _: *const usize = f2; let _: *const usize = f3; let _: *const usize = f4; let _: *const quorate::actors::timings::Timings = f5; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::kv_server::KvServerSpec>; };
 use quorate::actors::listener as _;
-use quorate::actors::listener::Serve as _;
-const _: () = { fn f(x: &quorate::actors::listener::Serve) { let _: *const std::sync::Arc<dyn std::ops::Fn(quorate::net::listener::Accepted) -> futures_util::future::LocalBoxFuture<'static, ()> + std::marker::Send + std::marker::Sync> = x; } };
 use quorate::actors::listener::bind as _;
 const _: () = { async fn f(a0: &(dyn quorate::net::transport::Transport), a1: &str, a2: &quorate::net::NetSettings) -> std::result::Result<quorate::net::listener::Listener, std::string::String> { quorate::actors::listener::bind(a0, a1, a2).await } };
-use quorate::actors::listener::server as _;
-const _: () = { fn f<F>(a0: &str, a1: quorate::logic::restart::RestartPolicy, a2: impl std::ops::Fn() -> F + std::marker::Send + std::marker::Sync + 'static) -> quorate::actors::supervision::Supervisor where F: std::future::Future<Output = std::result::Result<(quorate::net::listener::Listener,quorate::actors::listener::Serve,), std::string::String>> + 'static { quorate::actors::listener::server::<F>(a0, a1, a2) } };
 use quorate::actors::log_space as _;
 use quorate::actors::log_space::LogSpace as _;
 const _: () = { fn f(x: &quorate::actors::log_space::LogSpace) { match x {
@@ -313,9 +283,6 @@ const _: () = { fn f(x: &quorate::actors::mapreduce::coordinator::CoordinatorAct
 const _: () = { fn f(a0: quorate::actors::mapreduce::coordinator::CoordinatorSpec) -> quorate::actors::mapreduce::coordinator::CoordinatorActor { <quorate::actors::mapreduce::coordinator::CoordinatorActor>::new(a0) } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::actors::caller::Incoming> + std::marker::Send>() {} let _ = f::<quorate::actors::mapreduce::coordinator::CoordinatorActor>; };
 use quorate::actors::mapreduce::coordinator::CoordinatorSpec as _;
-const _: () = { fn f(x: &quorate::actors::mapreduce::coordinator::CoordinatorSpec) { match x {
-    quorate::actors::mapreduce::coordinator::CoordinatorSpec { node: f0, clock: f1, wall_clock: f2, peer: f3, store: f4, timeouts: f5 } => { let _: *const quorate::logic::ids::NodeId = f0; let _: *const quorate::actors::clock::NodeClock = f1; let _: *const quorate::actors::clock::WallClock = f2; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ObservePeer> = f3; let _: *const quorate::actors::store::LocalStore = f4; let _: *const quorate::logic::mapreduce::coordinator::JobTimeouts = f5; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::mapreduce::coordinator::CoordinatorSpec>; };
 use quorate::actors::mapreduce::file_cache as _;
 use quorate::actors::mapreduce::file_cache::FileCache as _;
@@ -390,9 +357,6 @@ const _: () = { fn f(x: &quorate::actors::mapreduce::shuffle_client::FetchError)
 } } };
 const _: () = { fn f<T: std::convert::From<quorate::logic::mapreduce::failure::TaskFailure> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::mapreduce::shuffle_client::FetchError>; };
 use quorate::actors::mapreduce::shuffle_client::Fetcher as _;
-const _: () = { fn f(x: &quorate::actors::mapreduce::shuffle_client::Fetcher) { match x {
-    quorate::actors::mapreduce::shuffle_client::Fetcher { port: f0, retry_timeout: f1 } => { let _: *const quorate::actors::supervision::Port<quorate::actors::mapreduce::shuffle_client::AskWorker> = f0; let _: *const std::time::Duration = f1; }
-} } };
 const _: () = { fn f<'s>(a0: &'s quorate::actors::mapreduce::shuffle_client::Fetcher, a1: &quorate::actors::mapreduce::shuffle_client::Wanted<'_>, a2: &std::path::Path, a3: impl std::ops::FnMut(quorate::logic::mapreduce::job::Attempt, quorate::messages::mapreduce::Extent), a4: &quorate::mapreduce::task::Control) -> std::result::Result<(), quorate::actors::mapreduce::shuffle_client::FetchError> { <quorate::actors::mapreduce::shuffle_client::Fetcher>::fetch(a0, a1, a2, a3, a4) } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::mapreduce::shuffle_client::Fetcher>; };
 use quorate::actors::mapreduce::shuffle_client::Outputs as _;
@@ -490,15 +454,9 @@ const _: () = { fn f(x: &quorate::actors::raft_peer::RaftPeer) { match x {
 } } };
 const _: () = { fn f<T: actix::Actor + actix::Handler<quorate::messages::shard::ObservePeer> + actix::Handler<quorate::messages::shard::PeerMessage> + std::marker::Send + std::marker::Sync + std::ops::Drop>() {} let _ = f::<quorate::actors::raft_peer::RaftPeer>; };
 use quorate::actors::raft_peer::RaftPeerSpec as _;
-const _: () = { fn f(x: &quorate::actors::raft_peer::RaftPeerSpec) { match x {
-    quorate::actors::raft_peer::RaftPeerSpec { removed: f0, snapshots: f1, allowance: f2, led: f3 } => { let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ReplicaRemoved> = f0; let _: *const quorate::actors::snapshots::SnapshotIo = f1; let _: *const std::sync::Arc<dyn std::ops::Fn(quorate::logic::capacity::Stored) -> quorate::logic::capacity::Allowance + std::marker::Send + std::marker::Sync> = f2; let _: *const std::sync::Arc<std::sync::atomic::AtomicU64> = f3; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::raft_peer::RaftPeerSpec>; };
 use quorate::actors::replica as _;
 use quorate::actors::replica::Replica as _;
-const _: () = { fn f(x: &quorate::actors::replica::Replica) { match x {
-    quorate::actors::replica::Replica { shard: f0, server: f1, peer: f2, applier: f3, router: f4, clock: f5, wal: f6, snapshots: f7, snapshot_writer: f8, background: f9, log_space: f10, size: f11, chunk_bytes: f12, stop_node: f13, observer: f14 } => { let _: *const quorate::logic::ids::ShardId = f0; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ServerMessage> = f1; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::PeerMessage> = f2; let _: *const quorate::actors::supervision::Port<quorate::messages::shard::ApplierMessage> = f3; let _: *const std::sync::Arc<quorate::net::router::Router> = f4; let _: *const quorate::actors::clock::NodeClock = f5; let _: *const quorate::storage::WalHandle = f6; let _: *const quorate::storage::SnapshotStore = f7; let _: *const quorate::actors::background::Background = f8; let _: *const quorate::actors::background::Background = f9; let _: *const std::sync::Arc<quorate::actors::log_space::LogSpace> = f10; let _: *const std::sync::Arc<quorate::actors::store_size::StoreSize> = f11; let _: *const usize = f12; let _: *const std::sync::Arc<dyn std::ops::Fn(std::string::String) + std::marker::Send + std::marker::Sync> = f13; let _: *const quorate::actors::observer::ObserverHandle = f14; }
-} } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::replica::Replica>; };
 use quorate::actors::restore as _;
 use quorate::actors::restore::RestoreError as _;
@@ -515,7 +473,6 @@ use quorate::actors::snapshots::SnapshotIo as _;
 const _: () = { fn f(x: &quorate::actors::snapshots::SnapshotIo) { match x {
     quorate::actors::snapshots::SnapshotIo { .. } => {  }
 } } };
-const _: () = { fn f(a0: quorate::storage::SnapshotStore, a1: quorate::actors::background::Background, a2: quorate::actors::supervision::Port<quorate::messages::shard::PeerMessage>) -> quorate::actors::snapshots::SnapshotIo { <quorate::actors::snapshots::SnapshotIo>::new(a0, a1, a2) } };
 const _: () = { fn f<T: std::clone::Clone + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::snapshots::SnapshotIo>; };
 use quorate::actors::store as _;
 use quorate::actors::store::LocalStore as _;
@@ -543,162 +500,6 @@ const _: () = { fn f(a0: std::sync::Arc<std::sync::atomic::AtomicU64>) -> quorat
 const _: () = { fn f<'s>(a0: &'s quorate::actors::store_size::StoreSize, a1: u64) { <quorate::actors::store_size::StoreSize>::set(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorate::actors::store_size::StoreSize) -> quorate::logic::capacity::Stored { <quorate::actors::store_size::StoreSize>::stored(a0) } };
 const _: () = { fn f<T: std::fmt::Debug + std::marker::Send + std::marker::Sync + std::ops::Drop>() {} let _ = f::<quorate::actors::store_size::StoreSize>; };
-use quorate::actors::supervision as _;
-use quorate::actors::supervision::ActorId as _;
-const _: () = { fn f(x: &quorate::actors::supervision::ActorId) { match x {
-    quorate::actors::supervision::ActorId { path: f0, generation: f1 } => { let _: *const std::sync::Arc<str> = f0; let _: *const u64 = f1; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::ActorId>; };
-use quorate::actors::supervision::ActorSlot as _;
-const _: () = { fn f<A>(x: &quorate::actors::supervision::ActorSlot<A>) where A: actix::Actor { match x {
-    quorate::actors::supervision::ActorSlot { .. } => {  }
-} } };
-const _: () = { fn f<A>(a0: impl std::convert::Into<std::sync::Arc<str>>) -> quorate::actors::supervision::ActorSlot<A> where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::ActorSlot<A>>::new(a0) } };
-const _: () = { fn f<'s, A, M>(a0: &'s quorate::actors::supervision::ActorSlot<A>) -> quorate::actors::supervision::Port<M> where A: actix::Actor<Context = actix::Context<A>>, A: actix::Handler<M>, M: actix::Message + std::marker::Send + 'static, <M as actix::Message>::Result: std::marker::Send { <quorate::actors::supervision::ActorSlot<A>>::port::<M>(a0) } };
-use quorate::actors::supervision::AskError as _;
-const _: () = { fn f(x: &quorate::actors::supervision::AskError) { match x {
-    quorate::actors::supervision::AskError::Gone => {  }
-    quorate::actors::supervision::AskError::Timeout => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::AskError>; };
-use quorate::actors::supervision::Child as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Child) { match x {
-    quorate::actors::supervision::Child { .. } => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::convert::From<quorate::actors::supervision::Supervisor> + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Child>; };
-use quorate::actors::supervision::ChildError as _;
-const _: () = { fn f(x: &quorate::actors::supervision::ChildError) { match x {
-    quorate::actors::supervision::ChildError::SupervisorGone => {  }
-    quorate::actors::supervision::ChildError::Duplicate { 0: f0 } => { let _: *const std::string::String = f0; }
-    quorate::actors::supervision::ChildError::Unknown { 0: f0 } => { let _: *const std::string::String = f0; }
-    quorate::actors::supervision::ChildError::BadName { 0: f0 } => { let _: *const std::string::String = f0; }
-    quorate::actors::supervision::ChildError::NotStarted { 0: f0 } => { let _: *const quorate::actors::supervision::Exit = f0; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::ChildError>; };
-use quorate::actors::supervision::ChildSpec as _;
-const _: () = { fn f<A>(x: &quorate::actors::supervision::ChildSpec<A>) where A: actix::Actor { match x {
-    quorate::actors::supervision::ChildSpec { .. } => {  }
-} } };
-const _: () = { fn f<A, F>(a0: impl std::convert::Into<std::sync::Arc<str>>, a1: F) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>>, F: std::ops::Fn(&quorate::actors::supervision::ActorId) -> A + std::marker::Send + std::marker::Sync + 'static { <quorate::actors::supervision::ChildSpec<A>>::new::<F>(a0, a1) } };
-const _: () = { fn f<A, F, E>(a0: impl std::convert::Into<std::sync::Arc<str>>, a1: F) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>>, F: std::ops::Fn(&quorate::actors::supervision::ActorId) -> std::result::Result<A, E> + std::marker::Send + std::marker::Sync + 'static, E: std::fmt::Display + 'static { <quorate::actors::supervision::ChildSpec<A>>::fallible::<F, E>(a0, a1) } };
-const _: () = { fn f<A, F, R, E>(a0: impl std::convert::Into<std::sync::Arc<str>>, a1: F) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>>, F: std::ops::Fn(std::sync::Arc<quorate::actors::supervision::ActorId>) -> R + std::marker::Send + std::marker::Sync + 'static, R: std::future::Future<Output = std::result::Result<A, E>> + 'static, E: std::fmt::Display { <quorate::actors::supervision::ChildSpec<A>>::prepared::<F, R, E>(a0, a1) } };
-const _: () = { fn f<A, F>(a0: impl std::convert::Into<std::sync::Arc<str>>, a1: F) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>>, F: std::ops::FnOnce(&quorate::actors::supervision::ActorId) -> A + std::marker::Send + 'static { <quorate::actors::supervision::ChildSpec<A>>::once::<F>(a0, a1) } };
-const _: () = { fn f<A>(a0: quorate::actors::supervision::ChildSpec<A>, a1: quorate::actors::supervision::Restart) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::ChildSpec<A>>::restart(a0, a1) } };
-const _: () = { fn f<A>(a0: quorate::actors::supervision::ChildSpec<A>, a1: std::time::Duration) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::ChildSpec<A>>::shutdown_timeout(a0, a1) } };
-const _: () = { fn f<A>(a0: quorate::actors::supervision::ChildSpec<A>) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::ChildSpec<A>>::unlimited_restarts(a0) } };
-const _: () = { fn f<A>(a0: quorate::actors::supervision::ChildSpec<A>, a1: &quorate::actors::supervision::ActorSlot<A>) -> quorate::actors::supervision::ChildSpec<A> where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::ChildSpec<A>>::slot(a0, a1) } };
-use quorate::actors::supervision::Exit as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Exit) { match x {
-    quorate::actors::supervision::Exit::Normal => {  }
-    quorate::actors::supervision::Exit::Stopped => {  }
-    quorate::actors::supervision::Exit::Killed => {  }
-    quorate::actors::supervision::Exit::Panicked { 0: f0 } => { let _: *const std::string::String = f0; }
-    quorate::actors::supervision::Exit::Failed { 0: f0 } => { let _: *const std::string::String = f0; }
-    quorate::actors::supervision::Exit::Lost => {  }
-    quorate::actors::supervision::Exit::GaveUp { 0: f0 } => { let _: *const std::string::String = f0; }
-} } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Exit) -> bool { <quorate::actors::supervision::Exit>::is_failure(a0) } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Exit>; };
-use quorate::actors::supervision::Fair as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Fair) { match x {
-    quorate::actors::supervision::Fair { .. } => {  }
-} } };
-const _: () = { fn f(a0: std::num::NonZeroU32) -> quorate::actors::supervision::Fair { <quorate::actors::supervision::Fair>::every(a0) } };
-const _: () = { fn f<'s, A>(a0: &'s mut quorate::actors::supervision::Fair, a1: &mut actix::Context<A>) where A: actix::Actor<Context = actix::Context<A>> { <quorate::actors::supervision::Fair>::handled::<A>(a0, a1) } };
-const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Fair>; };
-use quorate::actors::supervision::FutureActor as _;
-const _: () = { fn f(x: &quorate::actors::supervision::FutureActor) { match x {
-    quorate::actors::supervision::FutureActor { .. } => {  }
-} } };
-const _: () = { fn f(a0: impl std::future::Future<Output = ()> + 'static) -> quorate::actors::supervision::FutureActor { <quorate::actors::supervision::FutureActor>::new(a0) } };
-const _: () = { fn f<T: actix::Actor>() {} let _ = f::<quorate::actors::supervision::FutureActor>; };
-use quorate::actors::supervision::Gone as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Gone) { match x {
-    quorate::actors::supervision::Gone => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Gone>; };
-use quorate::actors::supervision::NoSuchActor as _;
-const _: () = { fn f(x: &quorate::actors::supervision::NoSuchActor) { match x {
-    quorate::actors::supervision::NoSuchActor { 0: f0 } => { let _: *const std::string::String = f0; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::NoSuchActor>; };
-use quorate::actors::supervision::Pending as _;
-const _: () = { fn f<T>(x: &quorate::actors::supervision::Pending<T>) { match x {
-    quorate::actors::supervision::Pending { .. } => {  }
-} } };
-use quorate::actors::supervision::Place as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Place) { match x {
-    quorate::actors::supervision::Place::Here => {  }
-    quorate::actors::supervision::Place::On { 0: f0 } => { let _: *const actix_rt::ArbiterHandle = f0; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Place>; };
-use quorate::actors::supervision::Port as _;
-const _: () = { fn f<M>(x: &quorate::actors::supervision::Port<M>) where M: actix::Message { match x {
-    quorate::actors::supervision::Port { .. } => {  }
-} } };
-const _: () = { fn f<'s, M>(a0: &'s quorate::actors::supervision::Port<M>, a1: M) -> std::result::Result<(), quorate::actors::supervision::Gone> where M: actix::Message + std::marker::Send + 'static, <M as actix::Message>::Result: std::marker::Send { <quorate::actors::supervision::Port<M>>::tell(a0, a1) } };
-const _: () = { fn f<'s, M>(a0: &'s quorate::actors::supervision::Port<M>, a1: M, a2: std::time::Duration) -> impl std::future::Future<Output = std::result::Result<<M as actix::Message>::Result, quorate::actors::supervision::AskError>> + std::marker::Send + use<M> where M: actix::Message + std::marker::Send + 'static, <M as actix::Message>::Result: std::marker::Send { <quorate::actors::supervision::Port<M>>::ask(a0, a1, a2) } };
-const _: () = { fn f<'s, M>(a0: &'s quorate::actors::supervision::Port<M>) -> bool where M: actix::Message + std::marker::Send + 'static, <M as actix::Message>::Result: std::marker::Send { <quorate::actors::supervision::Port<M>>::is_up(a0) } };
-use quorate::actors::supervision::Registry as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Registry) { match x {
-    quorate::actors::supervision::Registry { .. } => {  }
-} } };
-const _: () = { fn f(a0: u64) -> std::sync::Arc<quorate::actors::supervision::Registry> { <quorate::actors::supervision::Registry>::new(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry) -> u64 { <quorate::actors::supervision::Registry>::total_restarts(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry) -> std::vec::Vec<std::string::String> { <quorate::actors::supervision::Registry>::actors(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry, a1: &str) -> std::option::Option<quorate::messages::admin::ActorStatus> { <quorate::actors::supervision::Registry>::status(a0, a1) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry, a1: &str, a2: impl std::convert::Into<std::string::String>) -> std::result::Result<(), quorate::actors::supervision::NoSuchActor> { <quorate::actors::supervision::Registry>::crash(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry, a1: &str, a2: std::time::Duration) -> std::result::Result<(), quorate::actors::supervision::NoSuchActor> { <quorate::actors::supervision::Registry>::hang(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Registry, a1: &str, a2: std::time::Duration) -> std::result::Result<(), quorate::actors::supervision::NoSuchActor> { <quorate::actors::supervision::Registry>::stall(a0, a1, a2) } };
-const _: () = { fn f<T: std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Registry>; };
-use quorate::actors::supervision::Restart as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Restart) { match x {
-    quorate::actors::supervision::Restart::Permanent => {  }
-    quorate::actors::supervision::Restart::Transient => {  }
-    quorate::actors::supervision::Restart::Temporary => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Restart>; };
-use quorate::actors::supervision::Strategy as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Strategy) { match x {
-    quorate::actors::supervision::Strategy::OneForOne => {  }
-    quorate::actors::supervision::Strategy::OneForAll => {  }
-    quorate::actors::supervision::Strategy::RestForOne => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::fmt::Debug + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Strategy>; };
-use quorate::actors::supervision::Supervisor as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Supervisor) { match x {
-    quorate::actors::supervision::Supervisor { .. } => {  }
-} } };
-const _: () = { fn f(a0: impl std::convert::Into<std::sync::Arc<str>>, a1: quorate::actors::supervision::Strategy) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::new(a0, a1) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor, a1: quorate::logic::restart::RestartPolicy) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::policy(a0, a1) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor, a1: impl std::convert::Into<quorate::actors::supervision::Child>) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::child(a0, a1) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor, a1: quorate::actors::supervision::Place) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::place(a0, a1) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::unlimited_restarts(a0) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor, a1: impl std::ops::Fn(&quorate::actors::supervision::Exit) + std::marker::Send + std::marker::Sync + 'static) -> quorate::actors::supervision::Supervisor { <quorate::actors::supervision::Supervisor>::on_give_up(a0, a1) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::Supervisor) -> quorate::actors::supervision::SupervisorRef { <quorate::actors::supervision::Supervisor>::handle(a0) } };
-const _: () = { fn f(a0: quorate::actors::supervision::Supervisor, a1: &std::sync::Arc<quorate::actors::supervision::Registry>) -> quorate::actors::supervision::SupervisorRef { <quorate::actors::supervision::Supervisor>::start(a0, a1) } };
-const _: () = { fn f<T: std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Supervisor>; };
-use quorate::actors::supervision::SupervisorRef as _;
-const _: () = { fn f(x: &quorate::actors::supervision::SupervisorRef) { match x {
-    quorate::actors::supervision::SupervisorRef { .. } => {  }
-} } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef, a1: impl std::convert::Into<quorate::actors::supervision::Child>) -> quorate::actors::supervision::Pending<u64> { <quorate::actors::supervision::SupervisorRef>::start_child(a0, a1) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef, a1: impl std::convert::Into<std::string::String>) -> quorate::actors::supervision::Pending<quorate::actors::supervision::Exit> { <quorate::actors::supervision::SupervisorRef>::stop_child(a0, a1) } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef) -> impl std::future::Future<Output = quorate::actors::supervision::Exit> { <quorate::actors::supervision::SupervisorRef>::shutdown(a0) } };
-const _: () = { async fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef) -> std::result::Result<(), quorate::actors::supervision::Exit> { <quorate::actors::supervision::SupervisorRef>::ready(a0).await } };
-const _: () = { async fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef) -> quorate::actors::supervision::Exit { <quorate::actors::supervision::SupervisorRef>::ended(a0).await } };
-const _: () = { fn f<'s>(a0: &'s quorate::actors::supervision::SupervisorRef) -> bool { <quorate::actors::supervision::SupervisorRef>::is_up(a0) } };
-const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::SupervisorRef>; };
-use quorate::actors::supervision::Watchdog as _;
-const _: () = { fn f(x: &quorate::actors::supervision::Watchdog) { match x {
-    quorate::actors::supervision::Watchdog { .. } => {  }
-} } };
-const _: () = { fn f(a0: &std::sync::Arc<quorate::actors::supervision::Registry>, a1: std::time::Duration, a2: impl std::ops::Fn(&str) + std::marker::Send + 'static) -> std::io::Result<quorate::actors::supervision::Watchdog> { <quorate::actors::supervision::Watchdog>::start(a0, a1, a2) } };
-const _: () = { fn f<T: std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::actors::supervision::Watchdog>; };
-use quorate::actors::supervision::current_actor as _;
-const _: () = { fn f() -> std::option::Option<quorate::actors::supervision::ActorId> { quorate::actors::supervision::current_actor() } };
-use quorate::actors::supervision::install_panic_hook as _;
-const _: () = { fn f() { quorate::actors::supervision::install_panic_hook() } };
 use quorate::actors::timings as _;
 use quorate::actors::timings::Timings as _;
 const _: () = { fn f(x: &quorate::actors::timings::Timings) { match x {
@@ -791,65 +592,6 @@ use quorate::logic::capacity::common_limit as _;
 const _: () = { fn f(a0: u64, a1: usize, a2: std::vec::Vec<(quorate::logic::ids::NodeId,quorate::logic::capacity::StoreLimit,)>) -> std::option::Option<(quorate::logic::ids::NodeId,quorate::logic::capacity::StoreLimit,)> { quorate::logic::capacity::common_limit(a0, a1, a2) } };
 use quorate::logic::capacity::size_text as _;
 const _: () = { fn f(a0: u64) -> std::string::String { quorate::logic::capacity::size_text(a0) } };
-use quorate::logic::clerk as _;
-use quorate::logic::clerk::Action as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Action) { match x {
-    quorate::logic::clerk::Action::Write { 0: f0 } => { let _: *const quorate::logic::kv::op::Command = f0; }
-    quorate::logic::clerk::Action::Read { op: f0, consistency: f1, wait_ms: f2, node: f3 } => { let _: *const quorate::logic::kv::op::Op = f0; let _: *const quorate::messages::client::Consistency = f1; let _: *const u32 = f2; let _: *const std::option::Option<quorate::logic::ids::NodeId> = f3; }
-    quorate::logic::clerk::Action::Admin { request: f0, node: f1 } => { let _: *const quorate::messages::admin::AdminRequest = f0; let _: *const std::option::Option<quorate::logic::ids::NodeId> = f1; }
-    quorate::logic::clerk::Action::MapReduce { 0: f0 } => { let _: *const quorate::messages::mapreduce::MapReduceRequest = f0; }
-} } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Action) -> bool { <quorate::logic::clerk::Action>::has_effect(a0) } };
-const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::Action>; };
-use quorate::logic::clerk::Call as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Call) { match x {
-    quorate::logic::clerk::Call { id: f0, shard: f1, action: f2, deadline: f3, fail_fast: f4 } => { let _: *const quorate::logic::clerk::CallId = f0; let _: *const std::option::Option<quorate::logic::ids::ShardId> = f1; let _: *const quorate::logic::clerk::Action = f2; let _: *const std::option::Option<std::time::Duration> = f3; let _: *const bool = f4; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::Call>; };
-use quorate::logic::clerk::CallId as _;
-const _: () = { fn f(x: &quorate::logic::clerk::CallId) { match x {
-    quorate::logic::clerk::CallId { 0: f0 } => { let _: *const u64 = f0; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::Ord + std::cmp::PartialEq + std::cmp::PartialOrd + std::fmt::Debug + std::hash::Hash + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::CallId>; };
-use quorate::logic::clerk::Clerk as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Clerk) { match x {
-    quorate::logic::clerk::Clerk { .. } => {  }
-} } };
-const _: () = { fn f(a0: quorate::logic::clerk::ClerkOptions) -> quorate::logic::clerk::Clerk { <quorate::logic::clerk::Clerk>::new(a0) } };
-const _: () = { fn f<'s>(a0: &'s mut quorate::logic::clerk::Clerk, a1: std::time::Duration, a2: quorate::logic::clerk::Input, a3: &mut quorate::logic::clerk::Output) { <quorate::logic::clerk::Clerk>::step(a0, a1, a2, a3) } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Clerk) -> std::option::Option<std::time::Duration> { <quorate::logic::clerk::Clerk>::wake_at(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Clerk) -> std::option::Option<quorate::logic::kv::Sharding> { <quorate::logic::clerk::Clerk>::sharding(a0) } };
-const _: () = { fn f<'s>(a0: &'s quorate::logic::clerk::Clerk) -> std::vec::Vec<quorate::logic::kv::op::LeaseId> { <quorate::logic::clerk::Clerk>::sessions(a0) } };
-const _: () = { fn f<T: std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::Clerk>; };
-use quorate::logic::clerk::ClerkError as _;
-use quorate::logic::clerk::ClerkOptions as _;
-const _: () = { fn f(x: &quorate::logic::clerk::ClerkOptions) { match x {
-    quorate::logic::clerk::ClerkOptions { endpoints: f0, cluster: f1, stateless: f2, attempt_timeout: f3, max_pending: f4, max_in_flight: f5, seed: f6, .. } => { let _: *const std::vec::Vec<std::string::String> = f0; let _: *const std::string::String = f1; let _: *const bool = f2; let _: *const std::time::Duration = f3; let _: *const usize = f4; let _: *const usize = f5; let _: *const u64 = f6; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::ClerkOptions>; };
-use quorate::logic::clerk::EndpointId as _;
-const _: () = { fn f(x: &quorate::logic::clerk::EndpointId) { match x {
-    quorate::logic::clerk::EndpointId { 0: f0 } => { let _: *const u32 = f0; }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::Ord + std::cmp::PartialEq + std::cmp::PartialOrd + std::fmt::Debug + std::hash::Hash + std::marker::Copy + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::EndpointId>; };
-use quorate::logic::clerk::Input as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Input) { match x {
-    quorate::logic::clerk::Input::Call { 0: f0 } => { let _: *const quorate::logic::clerk::Call = f0; }
-    quorate::logic::clerk::Input::Abandon { 0: f0 } => { let _: *const std::vec::Vec<quorate::logic::clerk::CallId> = f0; }
-    quorate::logic::clerk::Input::Response { from: f0, response: f1 } => { let _: *const quorate::logic::clerk::EndpointId = f0; let _: *const quorate::messages::client::Response = f1; }
-    quorate::logic::clerk::Input::LinkUp { endpoint: f0, welcome: f1 } => { let _: *const quorate::logic::clerk::EndpointId = f0; let _: *const quorate::messages::wire::Welcome = f1; }
-    quorate::logic::clerk::Input::Nodes { 0: f0 } => { let _: *const std::vec::Vec<(quorate::logic::ids::NodeId,std::string::String,)> = f0; }
-    quorate::logic::clerk::Input::LinkDown { endpoint: f0, reason: f1, is_rejection: f2 } => { let _: *const quorate::logic::clerk::EndpointId = f0; let _: *const std::string::String = f1; let _: *const bool = f2; }
-    quorate::logic::clerk::Input::Tick => {  }
-} } };
-const _: () = { fn f<T: std::clone::Clone + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::Input>; };
-use quorate::logic::clerk::Outcome as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Outcome) { let _: *const std::result::Result<quorate::messages::client::Answer, quorate::Error> = x; } };
-use quorate::logic::clerk::Output as _;
-const _: () = { fn f(x: &quorate::logic::clerk::Output) { match x {
-    quorate::logic::clerk::Output { send: f0, dial: f1, close: f2, done: f3, .. } => { let _: *const std::vec::Vec<(quorate::logic::clerk::EndpointId,quorate::messages::client::Request,)> = f0; let _: *const std::vec::Vec<(quorate::logic::clerk::EndpointId,std::string::String,)> = f1; let _: *const std::vec::Vec<quorate::logic::clerk::EndpointId> = f2; let _: *const std::vec::Vec<(quorate::logic::clerk::CallId,quorate::logic::clerk::Outcome,)> = f3; }
-} } };
-const _: () = { fn f<T: std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::logic::clerk::Output>; };
 use quorate::logic::cluster as _;
 use quorate::logic::cluster::ClusterChange as _;
 const _: () = { fn f(x: &quorate::logic::cluster::ClusterChange) { match x {
@@ -2829,13 +2571,6 @@ const _: () = { fn f<'s>(a0: &'s quorate::net::faults::LinkFaults, a1: u64) { <q
 const _: () = { fn f<'s>(a0: &'s quorate::net::faults::LinkFaults, a1: u16) { <quorate::net::faults::LinkFaults>::set_duplicate_permille(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorate::net::faults::LinkFaults) { <quorate::net::faults::LinkFaults>::heal(a0) } };
 const _: () = { fn f<T: std::default::Default + std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::net::faults::LinkFaults>; };
-use quorate::net::gate as _;
-use quorate::net::gate::Gate as _;
-const _: () = { fn f<'a>(x: &quorate::net::gate::Gate<'a>) { match x {
-    quorate::net::gate::Gate { .. } => {  }
-} } };
-const _: () = { fn f<'a>(a0: std::sync::Arc<quorate::net::router::Router>, a1: quorate::net::handshake::Peer, a2: std::option::Option<std::string::String>, a3: quorate::net::Outbound, a4: usize, a5: &'a quorate::net::LogLimiter) -> quorate::net::gate::Gate<'a> { <quorate::net::gate::Gate<'a>>::new(a0, a1, a2, a3, a4, a5) } };
-const _: () = { fn f<'s, 'a>(a0: &'s mut quorate::net::gate::Gate<'a>, a1: std::vec::Vec<quorate::messages::wire::Packet>) -> std::result::Result<(), std::string::String> { <quorate::net::gate::Gate<'a>>::receive(a0, a1) } };
 use quorate::net::handshake as _;
 use quorate::net::handshake::HandshakeError as _;
 const _: () = { fn f(x: &quorate::net::handshake::HandshakeError) { match x {
@@ -2905,18 +2640,12 @@ const _: () = { fn f(x: &quorate::net::link::LinkEvent) { match x {
 } } };
 const _: () = { fn f<T: std::fmt::Debug + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::net::link::LinkEvent>; };
 use quorate::net::listener as _;
-use quorate::net::listener::Accepted as _;
-const _: () = { fn f(x: &quorate::net::listener::Accepted) { match x {
-    quorate::net::listener::Accepted { stream: f0, over_limit: f1, permit: f2 } => { let _: *const quorate::net::transport::Incoming = f0; let _: *const std::option::Option<usize> = f1; let _: *const quorate::net::listener::Permit = f2; }
-} } };
-const _: () = { fn f<T: std::fmt::Debug + std::marker::Send>() {} let _ = f::<quorate::net::listener::Accepted>; };
 use quorate::net::listener::Listener as _;
 const _: () = { fn f(x: &quorate::net::listener::Listener) { match x {
     quorate::net::listener::Listener { .. } => {  }
 } } };
 const _: () = { async fn f(a0: &(dyn quorate::net::transport::Transport), a1: &str, a2: &quorate::net::NetSettings) -> std::io::Result<quorate::net::listener::Listener> { <quorate::net::listener::Listener>::bind(a0, a1, a2).await } };
 const _: () = { fn f<'s>(a0: &'s quorate::net::listener::Listener) -> std::string::String { <quorate::net::listener::Listener>::local_address(a0) } };
-const _: () = { async fn f(a0: quorate::net::listener::Listener, a1: impl std::ops::FnMut(quorate::net::listener::Accepted)) -> std::convert::Infallible { <quorate::net::listener::Listener>::run(a0, a1).await } };
 const _: () = { fn f<T: std::marker::Send>() {} let _ = f::<quorate::net::listener::Listener>; };
 use quorate::net::listener::Permit as _;
 const _: () = { fn f(x: &quorate::net::listener::Permit) { match x {
@@ -2950,8 +2679,6 @@ const _: () = { fn f(x: &quorate::net::opening::OpenError) { match x {
     quorate::net::opening::OpenError::Goodbye { reason: f0, fatal: f1 } => { let _: *const std::string::String = f0; let _: *const bool = f1; }
 } } };
 const _: () = { fn f<T: std::convert::From<quorate::net::codec::CodecError> + std::convert::From<quorate::net::handshake::HandshakeError> + std::error::Error + std::fmt::Debug + std::fmt::Display + std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::net::opening::OpenError>; };
-use quorate::net::opening::accept as _;
-const _: () = { async fn f(a0: quorate::net::transport::Incoming, a1: std::option::Option<usize>, a2: &quorate::net::router::Router, a3: &quorate::net::NetSettings, a4: &quorate::net::LogLimiter) -> std::result::Result<quorate::net::connection::Connection, quorate::net::opening::OpenError> { quorate::net::opening::accept(a0, a1, a2, a3, a4).await } };
 use quorate::net::opening::dial as _;
 const _: () = { async fn f(a0: &(dyn quorate::net::transport::Transport), a1: &str, a2: &quorate::messages::wire::Hello, a3: std::option::Option<(quorate::logic::ids::NodeId,&quorate::net::router::Router,)>, a4: &quorate::net::NetSettings) -> std::result::Result<(quorate::net::connection::Connection,quorate::messages::wire::Welcome,), quorate::net::opening::OpenError> { quorate::net::opening::dial(a0, a1, a2, a3, a4).await } };
 use quorate::net::router as _;
@@ -3018,8 +2745,6 @@ const _: () = { fn f<T: std::clone::Clone + std::cmp::Eq + std::cmp::Ord + std::
 use quorate::net::router::Sink as _;
 const _: () = { fn f<M>(x: &quorate::net::router::Sink<M>) { let _: *const std::sync::Arc<dyn std::ops::Fn(std::vec::Vec<M>) + std::marker::Send + std::marker::Sync> = x; } };
 use quorate::net::serve as _;
-use quorate::net::serve::serve as _;
-const _: () = { async fn f(a0: quorate::net::listener::Accepted, a1: std::sync::Arc<quorate::net::router::Router>, a2: &quorate::net::NetSettings, a3: &quorate::net::LogLimiter) -> std::result::Result<quorate::net::connection::Disconnect, quorate::net::opening::OpenError> { quorate::net::serve::serve(a0, a1, a2, a3).await } };
 use quorate::net::tls as _;
 use quorate::net::tls::CA_FILE as _;
 const _: () = { fn f() { let _: *const &str = &quorate::net::tls::CA_FILE; } };
@@ -3094,7 +2819,6 @@ const _: () = { fn f(x: &quorate::node::assembly::Node) { match x {
 } } };
 const _: () = { async fn f(a0: &quorate::node::config::Config, a1: quorate::logic::ids::NodeId, a2: std::sync::Arc<dyn quorate::net::transport::Transport>) -> std::result::Result<quorate::node::assembly::Node, quorate::node::exit::Failure> { <quorate::node::assembly::Node>::start(a0, a1, a2).await } };
 const _: () = { async fn f(a0: &(dyn quorate::node::environment::Environment), a1: &quorate::node::config::Config, a2: quorate::logic::ids::NodeId) -> std::result::Result<quorate::node::assembly::Node, quorate::node::exit::Failure> { <quorate::node::assembly::Node>::start_in(a0, a1, a2).await } };
-const _: () = { fn f<'s>(a0: &'s quorate::node::assembly::Node) -> &'s std::sync::Arc<quorate::actors::supervision::Registry> { <quorate::node::assembly::Node>::registry(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorate::node::assembly::Node) -> quorate::actors::admin::PeerLinkFaults { <quorate::node::assembly::Node>::link_faults(a0) } };
 const _: () = { async fn f<'s>(a0: &'s mut quorate::node::assembly::Node) -> quorate::node::exit::Failure { <quorate::node::assembly::Node>::failed(a0).await } };
 const _: () = { async fn f(a0: quorate::node::assembly::Node) { <quorate::node::assembly::Node>::stop(a0).await } };
@@ -3363,31 +3087,6 @@ const _: () = { fn f(x: &quorate::node::environment::Disks) { match x {
 } } };
 const _: () = { fn f<T: std::marker::Send + std::marker::Sync>() {} let _ = f::<quorate::node::environment::Disks>; };
 use quorate::node::environment::Environment as _;
-const _: () = { struct S; impl quorate::node::environment::Environment for S {
-    fn transport(&self) -> std::sync::Arc<dyn quorate::net::transport::Transport> { loop {} }
-    fn random(&self) -> u64 { loop {} }
-    fn clock(&self) -> quorate::actors::clock::NodeClock { loop {} }
-    fn wall_clock(&self) -> quorate::actors::clock::WallClock { loop {} }
-    fn identify(&self, _: &quorate::node::config::Config, _: quorate::logic::ids::NodeId) -> std::result::Result<quorate::node::environment::NodeIdentity, quorate::node::exit::Failure> { loop {} }
-    fn resources(&self, _: &quorate::node::config::Config, _: quorate::logic::ids::NodeId) -> quorate::node::resources::Resources { loop {} }
-    fn disks(&self, _: &quorate::node::config::Config, _: quorate::logic::ids::NodeId) -> std::result::Result<quorate::node::environment::Disks, quorate::storage::StorageError> { loop {} }
-    fn open_log(&self, _: std::sync::Arc<dyn quorate::storage::Disk>, _: quorate::storage::LogOptions, _: quorate::storage::Fatal) -> std::result::Result<quorate::node::environment::OpenLog, quorate::storage::StorageError> { loop {} }
-    fn background(&self, _: &'static str) -> std::io::Result<quorate::actors::background::Background> { loop {} }
-    fn start_watchdog(&self, _: &quorate::node::config::Config, _: &std::sync::Arc<quorate::actors::supervision::Registry>) -> std::io::Result<std::boxed::Box<dyn std::any::Any>> { loop {} }
-    fn observer(&self) -> quorate::actors::observer::ObserverHandle { loop {} }
-}
-const _: () = { fn f<'s>(a0: &'s S) -> std::sync::Arc<dyn quorate::net::transport::Transport> { <S as quorate::node::environment::Environment>::transport(a0) } };
-const _: () = { fn f<'s>(a0: &'s S) -> u64 { <S as quorate::node::environment::Environment>::random(a0) } };
-const _: () = { fn f<'s>(a0: &'s S) -> quorate::actors::clock::NodeClock { <S as quorate::node::environment::Environment>::clock(a0) } };
-const _: () = { fn f<'s>(a0: &'s S) -> quorate::actors::clock::WallClock { <S as quorate::node::environment::Environment>::wall_clock(a0) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: &quorate::node::config::Config, a2: quorate::logic::ids::NodeId) -> std::result::Result<quorate::node::environment::NodeIdentity, quorate::node::exit::Failure> { <S as quorate::node::environment::Environment>::identify(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: &quorate::node::config::Config, a2: quorate::logic::ids::NodeId) -> quorate::node::resources::Resources { <S as quorate::node::environment::Environment>::resources(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: &quorate::node::config::Config, a2: quorate::logic::ids::NodeId) -> std::result::Result<quorate::node::environment::Disks, quorate::storage::StorageError> { <S as quorate::node::environment::Environment>::disks(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: std::sync::Arc<dyn quorate::storage::Disk>, a2: quorate::storage::LogOptions, a3: quorate::storage::Fatal) -> std::result::Result<quorate::node::environment::OpenLog, quorate::storage::StorageError> { <S as quorate::node::environment::Environment>::open_log(a0, a1, a2, a3) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: &'static str) -> std::io::Result<quorate::actors::background::Background> { <S as quorate::node::environment::Environment>::background(a0, a1) } };
-const _: () = { fn f<'s>(a0: &'s S, a1: &quorate::node::config::Config, a2: &std::sync::Arc<quorate::actors::supervision::Registry>) -> std::io::Result<std::boxed::Box<dyn std::any::Any>> { <S as quorate::node::environment::Environment>::start_watchdog(a0, a1, a2) } };
-const _: () = { fn f<'s>(a0: &'s S) -> quorate::actors::observer::ObserverHandle { <S as quorate::node::environment::Environment>::observer(a0) } };
-};
 use quorate::node::environment::NodeFiles as _;
 const _: () = { struct S; impl quorate::node::environment::NodeFiles for S {
     fn read_map(&self) -> std::result::Result<std::option::Option<quorate::logic::cluster::ClusterMap>, quorate::node::exit::Failure> { loop {} }
@@ -3574,7 +3273,6 @@ const _: () = { fn f(x: &quorate::node::worker::Worker) { match x {
     quorate::node::worker::Worker { .. } => {  }
 } } };
 const _: () = { async fn f(a0: quorate::node::worker::WorkerOptions) -> std::result::Result<quorate::node::worker::Worker, quorate::node::exit::Failure> { <quorate::node::worker::Worker>::start(a0).await } };
-const _: () = { fn f<'s>(a0: &'s quorate::node::worker::Worker) -> &'s std::sync::Arc<quorate::actors::supervision::Registry> { <quorate::node::worker::Worker>::registry(a0) } };
 const _: () = { async fn f<'s>(a0: &'s mut quorate::node::worker::Worker) -> quorate::node::exit::Failure { <quorate::node::worker::Worker>::failed(a0).await } };
 const _: () = { async fn f(a0: quorate::node::worker::Worker) { <quorate::node::worker::Worker>::stop(a0).await } };
 const _: () = { fn f<T: std::marker::Send + std::marker::Sync + std::ops::Drop>() {} let _ = f::<quorate::node::worker::Worker>; };
@@ -3618,7 +3316,6 @@ const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids:
 const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids::NodeId) -> bool { <quorate::sim::Cluster>::is_up(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids::NodeId) -> std::option::Option<quorate::node::exit::Failure> { <quorate::sim::Cluster>::failure(a0, a1) } };
 const _: () = { async fn f<'s>(a0: &'s quorate::sim::Cluster) { <quorate::sim::Cluster>::process_ended(a0).await } };
-const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids::NodeId) -> std::option::Option<std::sync::Arc<quorate::actors::supervision::Registry>> { <quorate::sim::Cluster>::registry(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids::NodeId, a2: quorate::logic::ids::NodeId) -> std::option::Option<std::sync::Arc<quorate::net::faults::LinkFaults>> { <quorate::sim::Cluster>::link_faults(a0, a1, a2) } };
 const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster) -> std::option::Option<quorate::logic::ids::NodeId> { <quorate::sim::Cluster>::leader(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorate::sim::Cluster, a1: quorate::logic::ids::ShardId) -> std::option::Option<quorate::logic::ids::NodeId> { <quorate::sim::Cluster>::leader_of(a0, a1) } };

@@ -5,8 +5,6 @@ needs `etcd`.
 """
 
 import argparse
-import re
-import runpy
 import shutil
 import sys
 import tempfile
@@ -62,9 +60,8 @@ TEST = """
 
 
 def recorded() -> list[str]:
-    """Returns the releases, from the first to the last."""
-    known = [path.name for path in RELEASES.iterdir() if re.fullmatch("[0-9a-f]{7}", path.name)]
-    return sorted(known, key=build.position)
+    """Returns the releases that can share a cluster with the present program, from the first to the last."""
+    return sorted((file.parent.name for file in RELEASES.glob("*/release.json")), key=build.position)
 
 
 def write_tests() -> None:
@@ -166,10 +163,7 @@ def build_all(commits: list[str], binaries: dict[str, Path]) -> tuple[list[Progr
 
 def check(releases: list[Program], new: Program) -> None:
     for old in releases:
-        # A release that cannot share a cluster with the present program has scenarios of its own.
-        own = RELEASES / old.name / "check.py"
-        scenarios = runpy.run_path(str(own))["check"] if own.exists() else beside.check
-        scenarios(old, new)
+        beside.check(old, new)
         way_back.check(old, new)
         archives.check(old, new)
         machine.check(old, new)

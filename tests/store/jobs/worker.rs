@@ -13,7 +13,6 @@ use std::time::Duration;
 use actix::Actor;
 use quorate::actors::mapreduce::attempt::Sources;
 use quorate::actors::mapreduce::worker::{CallCoordinator, Executor, WorkerActor, WorkerSpec};
-use quorate::logic::clerk::Action;
 use quorate::logic::mapreduce::counters::Counters;
 use quorate::logic::mapreduce::failure::TaskFailure;
 use quorate::logic::mapreduce::job::{Phase, Setup};
@@ -21,6 +20,7 @@ use quorate::logic::mapreduce::record::{JobId, TaskResult, WorkerId, WorkerIncar
 use quorate::logic::mapreduce::report::{Ending, Work, WorkerOutputs};
 use quorate::mapreduce::shared_output::SharedOutput;
 use quorate::mapreduce::task::{CancelOnDrop, Control};
+use quorate::messages::call::Action;
 use quorate::messages::client::Answer;
 use quorate::messages::mapreduce::Order;
 use quorate::sim::Cluster;

@@ -40,8 +40,7 @@ impl SnapshotStore {
         self.delete(|snapshot, shard, last| {
             let is_older = newest.get(&shard).is_some_and(|newest| last < *newest);
             if is_older {
-                tracing::info!(target: "quorate::storage::snapshot::space", snapshot,
-                    "deleting an older snapshot early, because the disk is nearly full");
+                tracing::info!(snapshot, "deleting an older snapshot early, because the disk is nearly full");
             }
             is_older
         })?;

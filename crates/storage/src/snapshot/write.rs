@@ -214,7 +214,7 @@ impl Drop for SnapshotWriter {
         if !self.published
             && let Err(error) = discard(&*self.store.disk, &self.name)
         {
-            tracing::warn!(target: "quorate::storage::snapshot::write", name = self.name, %error,
+            tracing::warn!(name = self.name, %error,
                 "cannot delete an unfinished snapshot until the next start");
         }
     }

@@ -44,7 +44,7 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) owner: Owner,
-    /// See [`Clerk::call_as`](super::Clerk::call_as).
+    /// On whose behalf the call is made.
     pub(super) principal: Principal,
     /// The shard of the call; meaningless while the state is `Unrouted`.
     pub(super) shard: ShardId,

@@ -63,8 +63,8 @@ impl Default for ClerkOptions {
 /// An input of the clerk.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A new call.
-    Call(Call),
+    /// A new call, and on whose behalf it is made. [`Principal::Node`] has the full rights of the clerk's connections.
+    Call(Call, Principal),
     /// Abandons calls, because their callers no longer wait. The IDs must be in ascending order.
     Abandon(Vec<CallId>),
     /// A response of a node.
@@ -246,7 +246,7 @@ impl Clerk {
     pub fn step(&mut self, now: Duration, input: Input, out: &mut Output) {
         self.now = self.now.max(now);
         match input {
-            Input::Call(call) => self.on_call(call, Principal::Node, Stamping::Session, out),
+            Input::Call(call, principal) => self.on_call(call, principal, Stamping::Session, out),
             Input::Abandon(calls) => self.on_abandon(&calls, out),
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
@@ -282,14 +282,6 @@ impl Clerk {
     pub(crate) fn call_with_receipt(&mut self, now: Duration, call: Call, out: &mut Output) {
         self.now = self.now.max(now);
         self.on_call(call, Principal::Node, Stamping::WithReceipt, out);
-        self.check_invariants();
-    }
-
-    /// Starts a call on behalf of a client of the clerk's node. All other requests are made as [`Principal::Node`],
-    /// that is, with the full rights of the clerk's connections.
-    pub(crate) fn call_as(&mut self, now: Duration, call: Call, principal: Principal, out: &mut Output) {
-        self.now = self.now.max(now);
-        self.on_call(call, principal, Stamping::Session, out);
         self.check_invariants();
     }
 

@@ -13,7 +13,7 @@ use crate::messages::wire::Packet;
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::Identity;
 use crate::net::listener::Listener;
-use crate::net::opening::accept;
+use crate::net::opening::accept_arrival;
 use crate::net::server::router::Router;
 use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings, Outbound};
@@ -60,13 +60,15 @@ impl FakeCluster {
         let listener = Listener::bind(&**transport, address, &settings).await.expect("the address is free");
         let address = listener.local_address();
         let cluster = self.clone();
-        tokio::task::spawn_local(listener.run(move |accepted| {
+        tokio::task::spawn_local(listener.accept_all(move |accepted| {
             let (cluster, nodes, settings) = (cluster.clone(), nodes.clone(), settings.clone());
             tokio::task::spawn_local(async move {
                 let me =
                     Identity { cluster: "fake".into(), node: NodeId(node), store: node, shards: 1, level: 1 };
                 let router = Router::new(me, nodes);
-                let opened = accept(accepted.stream, None, &router, &settings, &LogLimiter::default()).await;
+                let opened =
+                    accept_arrival(accepted.arrival, None, &router, &settings, &LogLimiter::default(), None)
+                        .await;
                 let Ok(connection) = opened else { return };
                 let outbound = Outbound::new(&settings, true);
                 let answer = |packets: Vec<Packet>| {

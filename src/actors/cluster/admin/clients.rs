@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
-use super::{LOG, ShardPorts, TIMEOUT};
+use super::{ShardPorts, TIMEOUT};
 use crate::actors::common::background::Background;
 use crate::actors::common::caller::AdminResult;
 use crate::logic::clients::{LimitWarning, Resource, Scope, SharedLimit, TOP_ROWS, Top};
@@ -76,7 +76,7 @@ impl ClientReports {
             logged.retain(|_, at| at.elapsed() < REMINDER);
             for (SharedLimit { resource, scope, .. }, warning) in near.into_iter().zip(&warnings) {
                 logged.entry((resource, scope)).or_insert_with(|| {
-                    tracing::warn!(target: LOG, limit = resource.name(), "this node {warning}");
+                    tracing::warn!(limit = resource.name(), "this node {warning}");
                     Instant::now()
                 });
             }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
 use super::spreading::Forget;
-use super::{LOG, STATUS_TIMEOUT, Task};
+use super::{STATUS_TIMEOUT, Task};
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::ShardId;
@@ -20,7 +20,7 @@ impl Task {
         if let Some(level) = self.next_level().await
             && let Err(error) = self.change(ClusterChange::Raise { level }).await
         {
-            tracing::warn!(target: LOG, level, %error, "cannot raise the feature level; will retry");
+            tracing::warn!(level, %error, "cannot raise the feature level; will retry");
         }
     }
 

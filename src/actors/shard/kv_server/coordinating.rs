@@ -118,7 +118,7 @@ impl KvServer {
         command: Command,
         error: ServerError,
     ) {
-        let is_enabled = !self.spec.is_detached && self.replica.router.level() >= TRANSACTIONS;
+        let is_enabled = self.replica.router.level() >= TRANSACTIONS;
         let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
         if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));

@@ -50,9 +50,6 @@ impl KvServer {
     /// Lets the history grow to retain large deletions, so that they can be undone, and publishes them. A follower does
     /// this too, because it may become the leader.
     pub(super) fn keep_deletions(&mut self) {
-        if self.spec.is_detached {
-            return;
-        }
         let deletions = self.replica.size.deletions();
         let space = || self.space_of_histories();
         let keeping = Keeping::of(

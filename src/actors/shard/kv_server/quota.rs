@@ -15,9 +15,6 @@ use crate::messages::admin::{AdminReply, Usage};
 use crate::messages::client::ServerError;
 use crate::messages::shard::StoreLimits;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::kv_server::quota";
-
 /// If followers have full disks and nothing is committed for this duration, they have used up the space in their log
 /// files.
 const STALL: Duration = Duration::from_millis(300);
@@ -64,7 +61,7 @@ impl KvServer {
             bytes: self.stats.bytes,
             max_bytes: self.spec.limits.max_store_bytes,
             limit: self.spec.limits.store_limit.clone(),
-            unix_ms: (!self.spec.is_detached).then(|| (self.spec.wall_clock)()),
+            unix_ms: Some((self.spec.wall_clock)()),
             kept_deletions: self.spec.kept_deletions.lock().map(Box::new),
         })));
     }
@@ -94,7 +91,6 @@ impl KvServer {
         let is_near = limit.is_near(self.stats.bytes);
         if is_near && !self.quota.was_near {
             tracing::warn!(
-                target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
                 "the store is nearly full: {}", limit.advice(node)
             );
@@ -148,9 +144,7 @@ impl KvServer {
         }
         let limit = self.quota.limit.map_or(self.spec.limits.max_store_bytes, |(_, limit)| limit.bytes);
         let whole = match self.quota.limit {
-            Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })) if !self.spec.is_detached => {
-                (self.spec.total_limit)().bytes
-            }
+            Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })) => (self.spec.total_limit)().bytes,
             _ => limit,
         };
         self.expected_stats().bytes <= limit.saturating_add(load_reserve(whole) / 4 * 5)
@@ -208,7 +202,6 @@ impl KvServer {
         let Some((node, limit)) = self.quota.limit else { return };
         if !std::mem::replace(&mut self.quota.was_full, true) {
             tracing::warn!(
-                target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
                 "the store is full; it accepts only reads, deletes and other changes that add no data: {}",
                 limit.advice(node)

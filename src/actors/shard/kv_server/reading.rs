@@ -203,7 +203,7 @@ impl KvServer {
         for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
-            } else if is_scan(&op) && !self.spec.is_detached {
+            } else if is_scan(&op) {
                 scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);

@@ -24,7 +24,6 @@ impl KvServer {
         consistency: Consistency,
     ) -> Option<(Caller, Op)> {
         match (op, caller.kind()) {
-            (op, _) if self.spec.is_detached => return Some((caller, op)),
             (Op::Changes(changes), Kind::Wait(wait_ms)) if self.spec.watches.is_up() => {
                 let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);
                 let watcher = Watcher { caller, needs_leader: consistency != Consistency::Stale };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::participating::Parked;
-use super::{Caller, KvServer, LOG, LOG_LIMIT, quota, sharing};
+use super::{Caller, KvServer, LOG_LIMIT, quota, sharing};
 use crate::actors::common::store::{is_archive_record, is_essential, is_of_journal};
 use crate::logic::features::{LABELS, OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
@@ -186,7 +186,7 @@ impl KvServer {
         // After a restart, either the store or the router may be the first to know the level.
         let has_level = self.stats.level >= LABELS || self.replica.router.level() >= LABELS;
         let is_wanted = has_level && self.replica.shard != ShardId::SYSTEM && !command.is_renewal();
-        if !is_wanted || self.spec.is_detached {
+        if !is_wanted {
             return command;
         }
         let name = caller.account().map(|account| &account.name);
@@ -248,7 +248,7 @@ impl KvServer {
         let Pace { count, is_slowed, refusal } = self.writes.pacer.pace(now, room, sizes);
         let rest = self.writes.proposals.split_off(count);
         if is_slowed && self.replica.log_space.slow_writers(now) {
-            tracing::info!(target: LOG, shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
+            tracing::info!(shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
                 "slowing down writes: the log approaches raft.max_log_bytes");
         }
         if let Some(limit) = refusal {
@@ -298,7 +298,7 @@ impl KvServer {
         let text =
             format!("replicas could not read this command ({error}); nothing was changed. This is a bug");
         if let Some(repeats) = self.rejections.admit(&text) {
-            tracing::error!(target: LOG, shard = %self.replica.shard, repeats, "rejected request: {text}");
+            tracing::error!(shard = %self.replica.shard, repeats, "rejected request: {text}");
         }
         self.forget_proposed_parts();
         if let Some(caller) = self.pending.refuse(*id) {
@@ -365,7 +365,7 @@ impl KvServer {
     fn log_denial(&self, caller: &Caller, text: &str) {
         if let Some(repeats) = self.rejections.admit(text) {
             let user = caller.user().unwrap_or_default();
-            tracing::warn!(target: LOG, %user, repeats, "rejected request: {text}");
+            tracing::warn!(%user, repeats, "rejected request: {text}");
         }
     }
 

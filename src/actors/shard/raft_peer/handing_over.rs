@@ -1,6 +1,6 @@
 //! Transfers the leadership when `logic::leadership` decides so, or when an operator or a shutdown asks for it.
 
-use super::{INTERNAL_REQUEST, LOG, RaftPeer};
+use super::{INTERNAL_REQUEST, RaftPeer};
 use crate::logic::features::FITNESS;
 use crate::logic::ids::{Index, NodeId};
 use crate::logic::leadership::{Facts, Follower, Reason};
@@ -80,10 +80,10 @@ impl RaftPeer {
             return;
         };
         if let Reason::Slow(_) = why {
-            tracing::warn!(target: LOG, %shard, %to, %why, "handing over leadership, because this node is slow");
+            tracing::warn!(%shard, %to, %why, "handing over leadership, because this node is slow");
             router.update_integrity(|integrity| integrity.slow_hand_overs += 1);
         } else {
-            tracing::info!(target: LOG, %shard, %to, %why, "handing over leadership");
+            tracing::info!(%shard, %to, %why, "handing over leadership");
         }
         self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(to) });
     }
@@ -109,7 +109,7 @@ impl RaftPeer {
         let has_failed = is_full && self.full_since.is_none();
         self.requested = Some(RequestedTransfer { to, last: facts.last + 1, has_failed });
         if has_failed {
-            tracing::warn!(target: LOG, shard = %self.replica.shard, %to, "not handing over to a full disk");
+            tracing::warn!(shard = %self.replica.shard, %to, "not handing over to a full disk");
         } else if self.core.transfer_after_trial(INTERNAL_REQUEST, to)
             && let Some(server) = &self.time_writer
         {

@@ -10,9 +10,6 @@ use crate::messages::admin::{ReplicaRole, ShardStatus};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 use crate::storage::Batch;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::raft_peer::observing";
-
 impl RaftPeer {
     /// Samples the progress of the log, and returns the state of the disk. Sampling keeps this work off the write path.
     pub(super) fn follow_progress(&self, status: &raft::Status) -> Disk {
@@ -24,9 +21,9 @@ impl RaftPeer {
         let is_late = lags.is_disk_late();
         drop(lags);
         if is_late && !was_late {
-            tracing::warn!(target: LOG, shard = %status.shard, "writes to the log do not complete; check the disk");
+            tracing::warn!(shard = %status.shard, "writes to the log do not complete; check the disk");
         } else if was_late && !is_late {
-            tracing::info!(target: LOG, shard = %status.shard, "writes to the log complete again");
+            tracing::info!(shard = %status.shard, "writes to the log complete again");
         }
         let mut evidence = self.replica.context().health.disk_evidence();
         evidence.observe(now, self.replica.wal.used_bytes());

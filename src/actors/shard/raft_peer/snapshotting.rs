@@ -13,9 +13,6 @@ use crate::logic::raft::entry::SnapshotMark;
 use crate::messages::shard::{ApplierMessage, TakeSnapshot, TakenSnapshot};
 use crate::storage::Batch;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::actors::raft_peer::snapshotting";
-
 /// How often a shard checks whether it prevents the deletion of log segments. Other shards fill the log in the
 /// meantime, and the log needs a moment to act on a compaction.
 const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -87,7 +84,6 @@ impl RaftPeer {
         if let Some(mark) = self.newest_snapshot.as_ref().filter(|mark| mark.meta.last == last) {
             self.unreadable = Some(last);
             tracing::warn!(
-                target: LOG,
                 shard = %self.replica.shard, snapshot = mark.name,
                 "latest snapshot is unreadable; taking a new one from the state in memory"
             );
@@ -178,7 +174,7 @@ impl RaftPeer {
     /// Handles a failed snapshot. Until a snapshot succeeds, the disk counts as full.
     pub(super) fn snapshot_failed(&mut self, error: &str, ctx: &mut Context<Self>) {
         self.schedule.failed(self.last_tick);
-        tracing::warn!(target: LOG, shard = %self.replica.shard, error, "failed to take a snapshot");
+        tracing::warn!(shard = %self.replica.shard, error, "failed to take a snapshot");
         self.join_batch(ctx);
     }
 }

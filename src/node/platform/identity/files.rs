@@ -17,9 +17,6 @@ use crate::node::exit::Failure;
 use crate::node::platform::environment::NodeFiles;
 use crate::storage::{OpenDir, is_full, temporary_name};
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::identity::files";
-
 pub(super) const MAP_FILE: &str = "cluster-map";
 const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do not edit or delete.\n";
 const CATALOG_HEADER: &str =
@@ -196,7 +193,6 @@ impl NodeFiles for OwnFiles {
             // This must not keep a node from starting. The next start tries again.
             Err(error) if is_full(&error) => {
                 tracing::warn!(
-                    target: LOG,
                     "cannot write {}: {error}; until the next start, a lost log would go unnoticed",
                     self.0.path().join(LOG_NOTE_FILE).display()
                 );

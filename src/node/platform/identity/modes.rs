@@ -8,9 +8,6 @@ use std::path::Path;
 use super::{IDENTITY_FILE, JOINING_FILE, LOCK_FILE, NODE_FILES};
 use crate::storage::temporary_name;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::identity::modes";
-
 /// The files that other modules write to a data directory.
 const FURTHER_FILES: [&str; 3] = ["admin-token", "migration", "takeover"];
 
@@ -35,7 +32,6 @@ fn restrict(path: &Path, depth: usize) {
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!(
-            target: LOG,
             path = %path.display(),
             %error,
             "cannot make a file private, so other users may read hashes and secrets; run `chmod go=` on it as its owner"

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::rig::*;
+use crate::logic::access::Principal;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Op;
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -435,7 +436,10 @@ fn an_error_of_a_running_node_is_reported_before_closed_ports() {
         let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
         let action = Action::Admin { request: AdminRequest::Status, node: None };
         rig.call(1, action.clone(), Some(ms(10)));
-        rig.step(Input::Call(Call { id: CallId(2), shard: None, action, deadline: None, fail_fast: true }));
+        rig.step(Input::Call(
+            Call { id: CallId(2), shard: None, action, deadline: None, fail_fast: true },
+            Principal::Node,
+        ));
         for node in [1, 2, 3] {
             let reason = if node == running { "certificate expired" } else { "Connection refused" };
             let endpoint = rig.endpoint(node);
@@ -451,7 +455,10 @@ fn an_error_of_a_running_node_is_reported_before_closed_ports() {
 fn a_request_that_fails_fast_does_not_wait_for_a_node_that_is_down() {
     let status = |id, node: Option<u64>| {
         let action = Action::Admin { request: AdminRequest::Status, node: node.map(NodeId) };
-        Input::Call(Call { id: CallId(id), shard: None, action, deadline: None, fail_fast: true })
+        Input::Call(
+            Call { id: CallId(id), shard: None, action, deadline: None, fail_fast: true },
+            Principal::Node,
+        )
     };
     let unreachable = || Err(ClerkError::Unavailable("reset".into()));
     let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
@@ -486,7 +493,10 @@ fn a_request_that_fails_fast_outlasts_a_closed_connection() {
     let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
     (1..=3).for_each(|node| rig.up(node));
     let action = Action::Admin { request: AdminRequest::Status, node: Some(NodeId(2)) };
-    rig.step(Input::Call(Call { id: CallId(1), shard: None, action, deadline: None, fail_fast: true }));
+    rig.step(Input::Call(
+        Call { id: CallId(1), shard: None, action, deadline: None, fail_fast: true },
+        Principal::Node,
+    ));
     assert_eq!(rig.sent1().0, 2);
     rig.down(2);
     rig.wait(ms(60));
@@ -503,7 +513,10 @@ fn calls_fail_if_all_nodes_reject_the_credentials() {
     rig.call(1, put(None), None);
     rig.call(2, get(), None);
     let action = Action::Admin { request: AdminRequest::Cluster, node: None };
-    rig.step(Input::Call(Call { id: CallId(3), shard: None, action, deadline: None, fail_fast: true }));
+    rig.step(Input::Call(
+        Call { id: CallId(3), shard: None, action, deadline: None, fail_fast: true },
+        Principal::Node,
+    ));
     (1..=3).for_each(|node| rig.reject(node));
     rig.wait(ms(200));
     rig.reject(1);
@@ -587,7 +600,10 @@ fn a_shard_with_many_calls_leaves_capacity_for_the_others() {
     rig.up(1);
     let read = |id, shard| {
         let shard = Some(ShardId(shard));
-        Input::Call(Call { id: CallId(id), shard, action: get(), deadline: None, fail_fast: false })
+        Input::Call(
+            Call { id: CallId(id), shard, action: get(), deadline: None, fail_fast: false },
+            Principal::Node,
+        )
     };
     for shard in [1, 2] {
         rig.step(read(0, shard));

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::rig::*;
+use crate::logic::access::Principal;
 use crate::logic::features::{HISTORY, Level, OWNERS};
 use crate::logic::kv::op::{Command, Op};
 use crate::messages::call::Action;
@@ -68,7 +69,7 @@ fn all_calls_fail_at_a_cluster_with_another_number_of_shards() {
         Input::Tick,
         Input::LinkUp { endpoint, welcome: welcome(1, &[1]) },
         Input::LinkDown { endpoint, reason: "it has stopped".to_owned(), is_rejection: false },
-        Input::Call(call),
+        Input::Call(call, Principal::Node),
         Input::LinkUp { endpoint, welcome: Welcome { shards: 8, ..welcome(1, &[1]) } },
     ];
     inputs.into_iter().for_each(|input| clerk.step(ms(0), input, &mut out));

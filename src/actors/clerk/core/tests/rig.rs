@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::*;
+use crate::logic::access::Principal;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Compare, KvError, LeaseId, Op, OpResult, Reply, Stamp, Txn, Version};
 use crate::messages::call::Action;
@@ -202,7 +203,7 @@ impl Rig {
 
     pub fn call(&mut self, id: u64, action: Action, deadline: Option<Duration>) {
         let (id, shard) = (CallId(id), Some(SHARD));
-        self.step(Input::Call(Call { id, shard, action, deadline, fail_fast: false }));
+        self.step(Input::Call(Call { id, shard, action, deadline, fail_fast: false }, Principal::Node));
     }
 
     pub fn answer(&mut self, to: &Sent, result: Result<Answer, ServerError>) {

@@ -14,9 +14,6 @@ use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::net::server::router::Router;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::net::router::cluster::recoveries";
-
 /// The alarm ends this long after the last contact. A recovered node dials the others three times as often.
 const ALARM_DURATION: Duration = Duration::from_secs(90);
 
@@ -74,7 +71,7 @@ impl Router {
         );
         let mut recoveries = self.cluster.recoveries.lock();
         if recoveries.alarm_ends.replace(Instant::now() + ALARM_DURATION).is_none() {
-            tracing::error!(target: LOG, alarm = Alarm::RecoveredCopy.name(), "{text}");
+            tracing::error!(alarm = Alarm::RecoveredCopy.name(), "{text}");
             self.wake();
         }
         self.update_integrity(|integrity| integrity.alarms.insert(Alarm::RecoveredCopy, text));
@@ -89,7 +86,7 @@ impl Router {
             if recoveries.alarm_ends == Some(end) {
                 recoveries.alarm_ends = None;
                 self.update_integrity(|integrity| integrity.alarms.remove(&Alarm::RecoveredCopy));
-                tracing::info!(target: LOG, alarm = Alarm::RecoveredCopy.name(), "alarm ended");
+                tracing::info!(alarm = Alarm::RecoveredCopy.name(), "alarm ended");
             }
         }
     }

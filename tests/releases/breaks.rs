@@ -1,0 +1,81 @@
+//! What the changelog lists as broken since 0.8.0. The recordings stay as they are, so their tests leave these out.
+
+use common::{Cluster, feed, quorate};
+use quorate::node::config::Config;
+use serde_json::{Value, json};
+
+/// Words that a command no longer accepts.
+pub const REMOVED_WORDS: [(&str, &str); 1] = [("batch", "--syntax auto")];
+
+/// Removes the fields that releases up to 0.8.0 have added to their output for the scripts of c8b55f2.
+pub fn remove_old_fields(line: &mut String) {
+    let Ok(recorded) = serde_json::from_str::<Value>(line) else { return };
+    let mut value = recorded.clone();
+    remove_from(&mut value);
+    if value != recorded {
+        *line = value.to_string();
+    }
+}
+
+fn remove_from(value: &mut Value) {
+    /// Each old field, after a field that tells its object from others with a field of that name.
+    const OLD: [(&str, &str); 10] = [
+        ("key", "key_hex"),
+        ("value", "value_hex"),
+        ("deleted", "existed"),
+        ("shards_without_leader", "groups_without_leader"),
+        ("shards", "groups"),
+        ("map", "map_tasks"),
+        ("map", "reduce_tasks"),
+        ("map", "failed_attempts"),
+        ("map", "skipped"),
+        ("tenths", "threads"),
+    ];
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(remove_from),
+        Value::Object(fields) => {
+            for (beside, old) in OLD {
+                if fields.contains_key(beside) {
+                    fields.remove(old);
+                }
+            }
+            fields.values_mut().for_each(remove_from);
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn a_batch_that_is_not_quoted_as_in_a_shell_is_refused_until_it_is() {
+    let cluster = Cluster::start(1, "");
+    let batch = |lines: &str| {
+        feed(&mut quorate(&cluster.addresses, &["batch", "--json", "--timeout", "60s"]), lines.as_bytes())
+    };
+    for old in ["put name O'Brien", "put name Ann version=0"] {
+        let (code, _, errors) = batch(&format!("put first 1\n{old}"));
+        assert!(code == Some(2) && errors.contains("line 2"), "{code:?}: {errors}");
+    }
+    let (_, output, errors) = batch("put first 1\nput name \"O'Brien\" --version 0\nget name\ndel name");
+    let output: Value = serde_json::from_str(&output).expect(&errors);
+    assert_eq!(output["results"][0], json!({"version": 1}));
+    assert_eq!(output["results"][2]["record"]["value"], "O'Brien");
+    assert_eq!(output["results"][3], json!({"deleted": true}));
+}
+
+#[test]
+fn settings_of_the_first_release_are_refused_until_they_are_renamed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let load = |text: &str| {
+        let file = dir.path().join("cluster.toml");
+        let node = "[[cluster.nodes]]\nid = 1\naddress = '127.0.0.1:7101'\n";
+        std::fs::write(&file, format!("{node}{text}")).expect("it is written");
+        Config::load(&file)
+    };
+    let old = "[raft]\nelection_timeout_min_ms = 700\nheartbeat_ms = 50\n[limits]\nmax_batch_changes = 9\n";
+    let problems = load(old).expect_err("the keys are unknown").to_string();
+    for key in ["raft.election_timeout_min_ms", "raft.heartbeat_ms", "limits.max_batch_changes"] {
+        assert!(problems.contains(key), "{problems}");
+    }
+    let config = load("[raft]\nelection_timeout_ms = 700\n[limits]\nmax_txn_ops = 9\n").expect("it is valid");
+    assert_eq!((config.raft.election_timeout_ms, config.limits.max_txn_ops), (700, 9));
+}
