@@ -23,7 +23,7 @@ use crate::logic::requests::keeping::{Compaction, KeptDeletion, KeptDeletions};
 use crate::maintenance::undo::Selection;
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus};
 use crate::node::exit::Failure;
-use crate::node::monitoring::cluster_status::{NodeResponse, addresses, ask_all, kept_deletions};
+use crate::node::monitoring::cluster_status::{NodeResponse, kept_deletions};
 
 /// How long the command waits, after the deletion, for the leaders to report how long they keep it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,8 +44,6 @@ struct Promise {
     left_ms: u64,
     spare_bytes: u64,
     compaction: Option<Compaction>,
-    /// Whether some node runs an earlier release, and would not keep the deletions if it became the leader.
-    has_older_nodes: bool,
 }
 
 impl Promise {
@@ -55,7 +53,6 @@ impl Promise {
             left_ms: shards.iter().map(|kept| which(kept).left_ms).min()?,
             spare_bytes: shards.iter().map(|kept| which(kept).spare_bytes).min()?,
             compaction: shards.iter().find_map(|kept| kept.compaction),
-            has_older_nodes: false,
         })
     }
 
@@ -70,10 +67,8 @@ impl Promise {
             }
             Some(_) => "a client compacts it, as Kubernetes does every five minutes".to_owned(),
         };
-        let older =
-            if self.has_older_nodes { "a node of an earlier release becomes the leader, " } else { "" };
         format!(
-            "for {}, until {}, unless {older}later writes need more than {} in a shard, or {compaction}",
+            "for {}, until {}, unless later writes need more than {} in a shard, or {compaction}",
             age_text(self.left_ms),
             times::text(times::now_ms().saturating_add(self.left_ms)),
             size_text(self.spare_bytes)
@@ -81,23 +76,15 @@ impl Promise {
     }
 }
 
-/// Whether a node runs a release before 0.8.0.
-fn is_older(status: &NodeStatus) -> bool {
-    let minor =
-        status.version.strip_prefix("0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    minor.is_some_and(|minor| minor < 8)
-}
-
 /// Returns the lines of `status` about large deletions.
 pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
     /// Deletions within this time count as one, because shards delete their parts at slightly different times.
     const SAME_MS: u64 = 60_000;
     let kept = kept_deletions(asked);
-    let has_older_nodes = asked.iter().any(|asked| asked.answer.as_ref().is_ok_and(is_older));
     let line = |name: &str, unix_ms: u64, which: fn(&KeptDeletions) -> KeptDeletion| {
         let parts = kept.values().filter(|kept| which(kept).unix_ms.abs_diff(unix_ms) < SAME_MS);
         let parts = Vec::from_iter(parts.copied());
-        let promise = Promise { has_older_nodes, ..Promise::of(&parts, which)? };
+        let promise = Promise::of(&parts, which)?;
         let size = size_text(parts.iter().map(|kept| which(kept).bytes).sum());
         // Requests count as one deletion until they pause for a minute. The time shown is when the first request ran.
         let what = format!(
@@ -209,9 +196,6 @@ pub(super) async fn delete_prefix(
     let kept = join_all(shards.map(keeps));
     let kept: Option<Vec<_>> = kept.await.into_iter().collect();
     deleted.promise = kept.and_then(|kept| Promise::of(&kept, |kept| kept.newest));
-    if let Some(promise) = &mut deleted.promise {
-        promise.has_older_nodes = has_older_nodes(client).await;
-    }
     if selection.is_none() && (deleted.promise.is_some() || deletion.count >= MANY_KEYS) {
         selection = Some(find().await);
     }
@@ -226,14 +210,7 @@ pub(super) async fn delete_prefix(
     Ok(deleted)
 }
 
-async fn has_older_nodes(client: &Client) -> bool {
-    let client = client.with_deadline(REPORT_TIMEOUT);
-    let Ok(map) = client.cluster().await else { return false };
-    let asked = ask_all(&client, &addresses(&map), async |client, node| client.status(node).await).await;
-    asked.iter().any(|asked| asked.answer.as_ref().is_ok_and(is_older))
-}
-
-/// Returns the large deletions that the leader of a shard reports. Leaders before 0.8.0 report none.
+/// Returns the large deletions that the leader of a shard reports.
 async fn kept_in(client: &Client, shard: ShardId) -> Option<KeptDeletions> {
     let client = client.with_shard(shard).with_deadline(REPORT_TIMEOUT);
     let AdminReply::Usage(usage) = client.admin(None, AdminRequest::Usage).await.ok()? else { return None };
