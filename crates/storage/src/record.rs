@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
         let record = match kind {
             ENTRIES => self.entries()?,
             HARD_STATE => Record::Change(Change::HardState(self.hard_state()?)),
-            COMMIT => Record::Change(Change::Commit(self.u64()?)),
+            COMMIT => Record::Change(Change::Commit(self.index()?)),
             COMPACT => Record::Change(Change::Compact { to: self.position()?, keep_tail: self.flag()? }),
             SNAPSHOT => Record::Change(Change::Snapshot(self.mark(shard)?)),
             BEGIN => Record::Begin,
@@ -230,7 +230,7 @@ impl<'a> Reader<'a> {
         Ok(ShardMeta {
             incarnation,
             hard_state: self.hard_state()?,
-            commit: self.u64()?,
+            commit: self.index()?,
             compacted: self.position()?,
             last: self.position()?,
             snapshot: if self.flag()? { Some(self.mark(shard)?) } else { None },
@@ -242,7 +242,7 @@ impl<'a> Reader<'a> {
     }
 
     fn entries(&mut self) -> Decoded<Record> {
-        let first = self.u64()?;
+        let first = self.index()?;
         let count = self.u32()? as usize;
         if first == 0 || count == 0 || count > self.bytes.len() / ENTRY_HEADER {
             return Err("an entries record with an invalid first index or count");
@@ -290,8 +290,13 @@ impl<'a> Reader<'a> {
         self.take(count)
     }
 
+    /// No log reaches half of the range, so recovery can add to an index without an overflow.
+    fn index(&mut self) -> Decoded<Index> {
+        Some(self.u64()?).filter(|index| *index <= Index::MAX / 2).ok_or("an index that no log can reach")
+    }
+
     fn position(&mut self) -> Decoded<LogPosition> {
-        Ok(LogPosition { index: self.u64()?, term: self.u64()? })
+        Ok(LogPosition { index: self.index()?, term: self.u64()? })
     }
 
     fn hard_state(&mut self) -> Decoded<HardState> {
@@ -323,4 +328,19 @@ pub(crate) fn decode_entry(index: Index, bytes: &[u8]) -> Decoded<Entry> {
         _ => return Err("an entry of unknown kind"),
     };
     Ok(Entry { index, term, payload })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_without_a_successor_is_damage() {
+        let read = |index: Index| {
+            let payload = [&[COMPACT, 1, 0, 0, 0][..], &index.to_le_bytes(), &[0; 9]].concat();
+            Reader::new(&payload).record().map(drop)
+        };
+        assert_eq!(read(1 << 60), Ok(()));
+        assert_eq!(read(Index::MAX), Err("an index that no log can reach"));
+    }
 }
