@@ -32,7 +32,8 @@ impl LineLocation {
     ) -> Result<(LineLocation, Line), Failure> {
         if cluster.shard.is_some() {
             return Err(Failure::usage(
-                "--backup reads all shards, so it takes no --shard; select with --prefix, or with --revision SHARD:REVISIONS",
+                "--backup reads all shards, so it takes no --shard; select with --prefix, or with --revision \
+                 SHARD:REVISIONS",
             ));
         }
         let archive = archive::open(path)?;

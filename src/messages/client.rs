@@ -93,7 +93,7 @@ pub enum Answer {
     Admin(Box<AdminReply>),
     /// To a MapReduce request.
     MapReduce(MapReduceReply),
-    /// Never sent: the clerk returns this for a rejection that [`ClerkError`](crate::logic::clerk_error::ClerkError) has no
+    /// Never sent: the clerk returns this for a rejection that [`Error`](crate::Error) has no
     /// variant for. Only requests of feature level [`HISTORY`](crate::logic::features::HISTORY) get one.
     #[serde(skip)]
     Rejected(KvError),

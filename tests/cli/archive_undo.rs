@@ -50,6 +50,20 @@ fn save(shell: &Shell, script: &str) {
     Follower::start(shell, "following").stop();
 }
 
+/// Like [`save`], but undoes the merge of the earlier files, which a follower makes if their minute has ended.
+fn save_unmerged(shell: &Shell, script: &str) {
+    let earlier = files(shell);
+    let contents = Vec::from_iter(earlier.iter().map(|file| fs::read(file).expect("it is read")));
+    save(shell, script);
+    let start = |file: &PathBuf| Some(file.to_str()?.rsplit_once('_')?.0.to_owned());
+    for file in files(shell).iter().filter(|file| earlier.iter().any(|it| start(it) == start(file))) {
+        fs::remove_file(file).expect("it is deleted");
+    }
+    for (file, content) in earlier.iter().zip(contents) {
+        fs::write(file, content).expect("it is written");
+    }
+}
+
 /// Compacts the history of each shard up to its last change.
 fn compact(shell: &Shell) {
     let mut last = std::collections::BTreeMap::new();
@@ -145,7 +159,7 @@ fn the_archive_shows_what_the_history_has_shown_and_needs_no_cluster() {
     }
     root.fails("quorate history --backup saved/ --revision 5", 2, "SHARD:REVISION");
     root.fails("quorate history --backup saved/ --revision 4:5", 2, "shard 4 of the archive");
-    root.fails("quorate history --backup saved/ --shard 1", 2, "neither --shard");
+    root.fails("quorate history --backup saved/ --shard 1", 2, "takes no --shard");
     root.fails("mkdir empty; quorate history --backup empty/", 1, "has no archive");
 }
 
@@ -156,13 +170,13 @@ fn only_the_files_of_a_selection_are_read_and_a_bad_one_is_named() {
     shell.run("quorate put app/early 0");
     Follower::start(&shell, "base").stop();
     let began = now(&shell);
-    save(&shell, "quorate put app/a 1");
+    save_unmerged(&shell, "quorate put app/a 1");
     let bad = files(&shell).pop().expect("a file");
-    save(&shell, "quorate put app/b 2");
+    save_unmerged(&shell, "quorate put app/b 2");
     // Files are read if they are within five seconds of the selection.
     std::thread::sleep(Duration::from_secs(6));
     let later = now(&shell);
-    save(&shell, "quorate put app/c 3");
+    save_unmerged(&shell, "quorate put app/c 3");
     let keys = |options: &str| {
         let changes = shell.json(&format!("quorate history {options} --backup saved/"));
         let gap = changes[0]["incomplete"][0].clone();

@@ -52,8 +52,8 @@ fn a_batch_that_is_not_quoted_as_in_a_shell_is_refused_until_it_is() {
         feed(&mut quorate(&cluster.addresses, &["batch", "--json", "--timeout", "60s"]), lines.as_bytes())
     };
     for old in ["put name O'Brien", "put name Ann version=0"] {
-        let (code, _, errors) = batch(&format!("put first 1\n{old}"));
-        assert!(code == Some(2) && errors.contains("line 2"), "{code:?}: {errors}");
+        let (code, error, _) = batch(&format!("put first 1\n{old}"));
+        assert!(code == Some(2) && error.contains("line 2"), "{code:?}: {error}");
     }
     let (_, output, errors) = batch("put first 1\nput name \"O'Brien\" --version 0\nget name\ndel name");
     let output: Value = serde_json::from_str(&output).expect(&errors);

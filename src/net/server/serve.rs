@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// Performs the handshake, passes incoming packets through the gate and sends the responses, until the connection
-/// ends. Dropping the future closes the connection. With a `transport`, a client can be relayed to another node instead.
+/// ends. Dropping the future closes the connection. With a `transport`, a client can be relayed to another node.
 ///
 /// # Errors
 /// If the handshake fails. The error is already logged.
