@@ -1,4 +1,4 @@
-//! The client as an actor: connects its core, the [`Clerk`], to the network, a clock and its callers.
+//! The client as an actor: connects its core, the `Clerk`, to the network, a clock and its callers.
 //!
 //! A clerk keeps one connection to each node. It has no state that cannot be rebuilt: when it crashes, the reply
 //! channels of its calls close, and after the restart it connects again.
