@@ -55,7 +55,7 @@ fn a_batch_that_is_not_quoted_as_in_a_shell_is_refused_until_it_is() {
         let (code, error, _) = batch(&format!("put first 1\n{old}"));
         assert!(code == Some(2) && error.contains("line 2"), "{code:?}: {error}");
     }
-    let (_, output, errors) = batch("put first 1\nput name \"O'Brien\" --version 0\nget name\ndel name");
+    let (_, output, errors) = batch("cas first 0 1\nput name \"O'Brien\"\nget name\ndel name");
     let output: Value = serde_json::from_str(&output).expect(&errors);
     assert_eq!(output["results"][0], json!({"version": 1}));
     assert_eq!(output["results"][2]["record"]["value"], "O'Brien");
