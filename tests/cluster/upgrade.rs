@@ -144,7 +144,7 @@ fn a_hold_that_is_no_level_is_refused() {
     for (value, args) in [("1", node), ("120", node), ("0.6.0", etcd)] {
         let mut command = common::quorate(&[], &args);
         let (code, _, error) = common::run(command.arg(dir.path()).env("QUORATE_HOLD_LEVEL", value));
-        assert!(code == Some(2) && error.contains("such as 12 for a way back"), "{code:?} {error}");
+        assert!(code == Some(2) && error.contains("such as 13 for a way back to 0.8.0"), "{code:?} {error}");
     }
     let file = dir.path().join("file");
     std::fs::write(&file, "[upgrade]\nhold_level = 1\n").expect("written");
