@@ -1,5 +1,6 @@
 //! Finds the providers of an outbox, and dials one of them, or all if the outbox is balanced.
 
+use std::mem::DropGuard;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -21,7 +22,7 @@ use super::inbound::{self, HANDSHAKE_TIMEOUT, HEARTBEAT_INTERVAL, Peer};
 use super::names::{Name, is_short_lived};
 use super::outbound::{Connection, End, departure};
 use super::outbox::Outbox;
-use super::task::{OnDrop, Signal, ticks};
+use super::task::{Signal, ticks};
 use super::view::{Known, View};
 use super::wire::{self, Io, Reader, Writer};
 use super::{Member, Presence, Reason};
@@ -58,7 +59,7 @@ impl Links {
     pub async fn run(self: Rc<Self>, outbox: Arc<Outbox>) {
         let _counted = self.shared.tasks.begin();
         let has_moved = Cell::new(false);
-        let _disconnects = OnDrop(|| {
+        let _disconnects = DropGuard::new((), |()| {
             if !has_moved.get() {
                 outbox.set_obstacle(Reason::BridgeStopped);
                 outbox.set_presence(Err(Reason::BridgeStopped));

@@ -1,5 +1,6 @@
 //! A name that this process provides: its actor, and the callers that are connected to it.
 
+use std::mem::DropGuard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
@@ -16,7 +17,7 @@ use super::frame::{Failure, Hello};
 use super::inbound::FAREWELL_TIMEOUT;
 use super::names::{Folder, Name, is_short_lived};
 use super::routes::Target;
-use super::task::{OnDrop, Signal};
+use super::task::{Signal};
 use crate::client::{Client, LeaseId, Range, Revision};
 use crate::logic::clerk_error::ClerkError;
 use crate::net::LogLimiter;
@@ -96,7 +97,7 @@ pub(super) async fn provide(
         connections: Unfinished::default(),
     });
     shared.services.lock().insert(offer, service.clone());
-    let _evicts = OnDrop(|| {
+    let _evicts = DropGuard::new((), |()| {
         shared.services.lock().remove(&offer);
         service.closing.raise();
         service.closing_locally.raise();

@@ -9,6 +9,7 @@
 //! Children stop in reverse order. So at a shutdown the callers finish, the actor handles its mailbox, and only then
 //! is the lock released. All this waits for the turn of the singleton, because later children may need the actor.
 
+use std::mem::DropGuard;
 use std::fmt;
 use std::future::pending;
 use std::pin::pin;
@@ -29,7 +30,7 @@ use super::places::Places;
 use super::routes::{Routes, Target};
 use super::service::provide;
 use super::status::Readiness;
-use super::task::{OnDrop, Signal, Stop, Task};
+use super::task::{Signal, Stop, Task};
 use super::{Reason, RemoteMessage};
 use crate::client::{Fence, LeaseId, LockGuard};
 use crate::net::backoff;
@@ -143,7 +144,7 @@ impl Candidate {
         self.name.check().map_err(|reason| reason.to_string())?;
         let name = &*self.name.0;
         // The actor must not outlive the renewals of its lock.
-        let _kills = OnDrop(|| drop(self.supervisor.kill_subtree(TENURE)));
+        let _kills = DropGuard::new((), |()| drop(self.supervisor.kill_subtree(TENURE)));
         let last_lease = Arc::default();
         let mut random = fastrand::Rng::with_seed(self.shared.client.random());
         let mut resignations = 0;

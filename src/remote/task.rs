@@ -42,15 +42,6 @@ pub(super) struct Stop {
     pub now: Signal,
 }
 
-/// Calls a function when it is dropped, which includes the kill of an actor.
-pub(super) struct OnDrop<F: FnMut()>(pub F);
-
-impl<F: FnMut()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        (self.0)();
-    }
-}
-
 /// Returns a timer that ticks only once after a pause of this process. So code that counts its ticks does not blame
 /// another process for the pause.
 pub(super) fn ticks(period: Duration) -> Interval {

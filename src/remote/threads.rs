@@ -4,6 +4,7 @@
 //! takes many turns, and fails if each waits for a handler that blocks. So once the thread has been blocked, new
 //! connections run on a thread of their own.
 
+use std::mem::DropGuard;
 use std::future::pending;
 use std::panic::resume_unwind;
 use std::pin::pin;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::bridge::Shared;
 use super::inbound;
 use super::link::Links;
-use super::task::{OnDrop, Signal, Stop};
+use super::task::{Signal, Stop};
 
 /// A thread counts as blocked if a timer of this length is late by as much again.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
@@ -28,7 +29,7 @@ pub(super) async fn run(shared: Arc<Shared>, stop: Stop) -> Result<(), String> {
     shared.threads.ended().await;
     shared.forget_links();
     *shared.running.lock() = Some(stop.clone());
-    let _ends = OnDrop(|| *shared.running.lock() = None);
+    let _ends = DropGuard::new((), |()| *shared.running.lock() = None);
     let moved = Signal::default();
     let mut here = Connections::new(shared.clone(), stop.now.clone(), moved.clone());
     tokio::select! {

@@ -321,9 +321,10 @@ impl<'t> Reader<'t> {
 
 #[cfg(test)]
 mod tests {
-    /// YAML 1.2 forbids this, but released versions accept it.
+    /// YAML 1.2 forbids the first form, although etcd accepts it.
     #[test]
-    fn a_quoted_item_may_continue_without_indentation() {
-        assert_eq!(super::parse("log-outputs:\n- \"std\\\nerr\"\n").err(), None);
+    fn a_quoted_item_must_continue_with_indentation() {
+        assert!(super::parse("log-outputs:\n- \"std\\\nerr\"\n").is_err());
+        assert_eq!(super::parse("log-outputs:\n- \"std\\\n  err\"\n").err(), None);
     }
 }

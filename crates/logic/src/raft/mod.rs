@@ -26,7 +26,7 @@
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `lineage`: a summary of the committed entries, which shows whether a restored disk has started another history.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
-//! * [`status`]: a summary for operators. `compat`: how messages encode a heartbeat round.
+//! * [`status`]: a summary for operators. `round_id`: how messages encode a heartbeat round.
 //!
 //! # Invariants
 //! * Nothing blocks on the disk, and no message that promises durability is sent before the disk write it depends on:
@@ -49,7 +49,7 @@
 
 mod backlog;
 mod commit;
-mod compat;
+mod round_id;
 pub mod config;
 mod durability;
 mod election;

@@ -24,7 +24,7 @@
 //! * While there are parts without `_SUCCESS`, `_attempts` is not empty, so other jobs refuse to read them.
 
 mod commit;
-mod compat;
+mod open_uploads;
 mod copying;
 mod records;
 mod replacement;
@@ -129,7 +129,7 @@ impl BucketOutput {
         let session = self.open(control)?;
         let attempts: Vec<String> = accepted.iter().map(Attempt::to_string).collect();
         let committed = if self.is_published_by_client {
-            compat::accept(&session, attempts)
+            open_uploads::accept(&session, attempts)
         } else {
             session.commit(&attempts)
         };
@@ -160,7 +160,7 @@ impl BucketOutput {
         }
         let control = Control::default();
         let session = self.open(&control)?;
-        if compat::is_accepted(&session)? { Ok(()) } else { session.clean_up() }
+        if open_uploads::is_accepted(&session)? { Ok(()) } else { session.clean_up() }
     }
 }
 

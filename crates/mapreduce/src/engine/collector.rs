@@ -1,5 +1,6 @@
 //! Receives the pairs of a map task, sorts or aggregates them in memory, and writes them to one partitioned file.
 
+use std::fmt::NumBuffer;
 use std::path::{Path, PathBuf};
 
 use super::aggregator::Aggregator;
@@ -94,7 +95,7 @@ impl<'a> Collector<'a> {
     }
 
     fn sort_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        self.sort_pair(key, itoa::Buffer::new().format(number).as_bytes())
+        self.sort_pair(key, number.format_into(&mut NumBuffer::new()).as_bytes())
     }
 
     /// Collects a pair for a combiner that folds numbers.
@@ -218,12 +219,12 @@ impl Sink for Collector<'_> {
     #[inline]
     fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
         if self.aggregator.is_none() {
-            return self.push(key, itoa::Buffer::new().format(number).as_bytes());
+            return self.push(key, number.format_into(&mut NumBuffer::new()).as_bytes());
         }
         self.pairs += 1;
         // Counting the digits of every number would slow down a word count.
         if key.len() + MAX_DIGITS > self.task.setup.job.limits.max_record_bytes as usize {
-            let digits = itoa::Buffer::new().format(number).len();
+            let digits = number.format_into(&mut NumBuffer::new()).len();
             check_length(&self.task.setup, Role::Mapper, key.len() + digits)?;
         }
         self.aggregate(key, number)

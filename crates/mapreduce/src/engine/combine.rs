@@ -1,5 +1,6 @@
 //! Combines the sorted pairs of a map task before they are written.
 
+use std::fmt::NumBuffer;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
@@ -75,7 +76,7 @@ fn fold_numbers(fold: Fold, pairs: &mut impl Pairs, writer: &mut RunWriter) -> R
             folded = fold(folded, number(value));
             pairs.advance()?;
         }
-        writer.push(&key, itoa::Buffer::new().format(folded).as_bytes())?;
+        writer.push(&key, folded.format_into(&mut NumBuffer::new()).as_bytes())?;
     }
     Ok(())
 }

@@ -51,6 +51,7 @@
 //! # }
 //! ```
 
+use std::fmt::NumBuffer;
 use std::collections::BTreeMap;
 
 use super::{builtin, hadoop_classes};
@@ -152,7 +153,7 @@ pub trait Emit {
 
     /// Emits a pair with a number as its value, in decimal.
     fn emit_number(&mut self, key: &[u8], number: u64) {
-        self.emit(key, itoa::Buffer::new().format(number).as_bytes());
+        self.emit(key, number.format_into(&mut NumBuffer::new()).as_bytes());
     }
 
     /// Adds to a counter of the job.
@@ -244,8 +245,7 @@ mod tests {
     #[test]
     fn numbers_are_formatted_and_parsed() {
         for n in [0, 1, 9, 10, 12_345, u64::MAX] {
-            assert_eq!(itoa::Buffer::new().format(n).as_bytes(), n.to_string().as_bytes());
-            assert_eq!(number(itoa::Buffer::new().format(n).as_bytes()), Some(n));
+            assert_eq!(number(n.format_into(&mut NumBuffer::new()).as_bytes()), Some(n));
         }
         assert_eq!(number(b"-1"), None);
         assert_eq!(number(b"\xff"), None);

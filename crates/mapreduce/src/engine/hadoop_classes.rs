@@ -1,5 +1,6 @@
 //! The Java classes that jobs of Hadoop Streaming name instead of commands: the identity mapper, and `aggregate`.
 
+use std::fmt::NumBuffer;
 use std::collections::BTreeMap;
 
 use super::function::{Emit, FunctionResult, Functions, Mapper, Record, Reducer, Values};
@@ -30,7 +31,7 @@ impl Mapper for Identity {
                 let (key, value) = cut(record.line, separator.as_bytes(), 1);
                 out.emit(key, value);
             }
-            None => out.emit(itoa::Buffer::new().format(record.offset).as_bytes(), record.line),
+            None => out.emit(record.offset.format_into(&mut NumBuffer::new()).as_bytes(), record.line),
         }
         Ok(())
     }

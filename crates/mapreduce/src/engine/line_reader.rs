@@ -239,7 +239,7 @@ impl<'a> LineReader<'a> {
         self.lines += 1;
         self.control.step();
         let line = &self.buffer[line];
-        Ok(Some((offset, line.strip_suffix(b"\r").unwrap_or(line))))
+        Ok(Some((offset, line.trim_suffix(b"\r"))))
     }
 
     /// Like [`next`](Self::next), for the first line, and for all encodings and line ends.
@@ -268,7 +268,7 @@ impl<'a> LineReader<'a> {
             self.doubts.invalid_lines += u64::from(!self.encoding.decode(line, &mut self.decoded));
             line = &self.decoded;
         }
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let line = line.trim_suffix(b"\r");
         self.doubts.first_line_has_cr |= offset == 0 && line.contains(&b'\r');
         Ok(Some((offset, line)))
     }
@@ -549,8 +549,8 @@ mod tests {
         let pieces = text.split_inclusive(|byte| *byte == b'\n').map(|line| {
             let start = offset;
             offset += line.len() as u64;
-            let line = line.strip_suffix(b"\n").unwrap_or(line);
-            (start, line.strip_suffix(b"\r").unwrap_or(line).to_vec())
+            let line = line.trim_suffix(b"\n");
+            (start, line.trim_suffix(b"\r").to_vec())
         });
         pieces.collect()
     }

@@ -1,5 +1,7 @@
 //! Receives the pairs that functions emit.
 
+use std::fmt::NumBuffer;
+
 use super::function::Emit;
 use crate::logic::failure::TaskFailure;
 
@@ -11,7 +13,7 @@ pub(super) trait Sink {
     /// Adds a pair with a number as its value.
     #[inline]
     fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        self.push(key, itoa::Buffer::new().format(number).as_bytes())
+        self.push(key, number.format_into(&mut NumBuffer::new()).as_bytes())
     }
 
     /// Adds to a counter of the job.

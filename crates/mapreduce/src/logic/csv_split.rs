@@ -206,7 +206,7 @@ impl<'a> Search<'a> {
 /// Returns the separator that a line such as `sep=;` names.
 fn declared_separator(line: &[u8]) -> Option<char> {
     let line = str::from_utf8(line).ok()?;
-    let mut rest = line.strip_prefix('"').unwrap_or(line).strip_prefix("sep=")?.chars();
+    let mut rest = line.trim_prefix('"').strip_prefix("sep=")?.chars();
     let separator = rest.next()?;
     matches!(rest.as_str(), "" | "\"").then_some(separator)
 }

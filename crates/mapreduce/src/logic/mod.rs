@@ -19,7 +19,7 @@
 //! * `record`: the recorded events in the life cycle of a job. `table`: the tasks of a job, computed from its events.
 //! * `report`: the messages between workers and the coordinator. `coordinator`: scheduling and failure handling.
 //! * `shuffle`: how a reducer fetches its input from all workers. `extent`: where it is in their files.
-//! * `compat`: how the released types carry the options of a job and the feature level of a worker.
+//! * `carriers`: how stored jobs and reports carry the options of a job and the feature level of a worker.
 //!
 //! Invariants:
 //! 1. Every line of input belongs to exactly one split, and every key to exactly one partition.
@@ -31,7 +31,7 @@
 //!
 //! This module does not read files or run functions; the rest of this crate does.
 
-mod compat;
+mod carriers;
 pub mod coordinator;
 pub mod counters;
 #[doc(hidden)]

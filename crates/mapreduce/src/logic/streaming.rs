@@ -110,7 +110,7 @@ impl Streaming {
         let read = cut(line, separator, fields);
         match if read.0.len() <= written.0.len() { read } else { written } {
             // A key with too few fields was followed by the separator, too.
-            (key, value) if key.len() == line.len() => (key.strip_suffix(separator).unwrap_or(key), value),
+            (key, value) if key.len() == line.len() => (key.trim_suffix(separator), value),
             pair => pair,
         }
     }

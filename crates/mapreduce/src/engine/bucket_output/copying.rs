@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 
-use super::compat;
+use super::open_uploads;
 use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, parts};
 use super::replacement::{MARKER, Marker, Replacement, check_is_output, staging_directory};
 use crate::engine::decompress;
@@ -57,8 +57,8 @@ impl Replacement {
         check_is_output(&session, &earlier).map_err(|failure| {
             TaskFailure::permanent(format!("{failure}; the new output is in {}", self.staged_url()))
         })?;
-        let copied = if compat::is_accepted(&session)? {
-            compat::replace(&session, &earlier, has_input).map(|()| Copied::Whole { has_emptied: false })?
+        let copied = if open_uploads::is_accepted(&session)? {
+            open_uploads::replace(&session, &earlier, has_input).map(|()| Copied::Whole { has_emptied: false })?
         } else {
             self.copy_into_place(&session, &parts(&earlier))?
         };

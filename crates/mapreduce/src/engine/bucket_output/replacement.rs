@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copying::{COPIED, copied_job};
 use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, is_attempts, parts};
-use super::{BucketOutput, compat};
+use super::{BucketOutput, open_uploads};
 use crate::engine::output::{ATTEMPTS, is_part};
 use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
@@ -215,7 +215,7 @@ impl Replacement {
     fn is_ready(&self) -> Result<bool, TaskFailure> {
         let control = Control::default();
         Ok(self.staged().open(&control)?.exists(SUCCESS)?
-            || compat::is_accepted(&self.target.open(&control)?)?)
+            || open_uploads::is_accepted(&self.target.open(&control)?)?)
     }
 
     /// Removes all of the job's objects in `_attempts`. The marker is removed first, because a marker beside an

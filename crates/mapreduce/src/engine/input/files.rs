@@ -114,7 +114,7 @@ impl Search<'_> {
                 continue;
             }
             has_matches = true;
-            let relative = path.strip_prefix(base).unwrap_or(&path).to_string_lossy().into_owned();
+            let relative = path.trim_prefix(base).to_string_lossy().into_owned();
             let has_part = path.file_name().is_some_and(|name| is_part(&name.to_string_lossy()));
             if has_part && path.parent() != checked.as_deref() && !self.exclusions.matches(&relative) {
                 checked = path.parent().map(Path::to_owned);
@@ -142,7 +142,7 @@ impl Search<'_> {
         for entry in parents.flatten().filter_map(|parent| fs::read_dir(parent).ok()).flatten().flatten() {
             let Err(name) = entry.file_name().into_string() else { continue };
             let path = entry.path();
-            let relative = path.strip_prefix(if base.is_empty() { "." } else { base }).unwrap_or(&path);
+            let relative = path.trim_prefix(if base.is_empty() { "." } else { base });
             let relative = relative.to_string_lossy();
             let text = if base.is_empty() { relative.clone() } else { path.to_string_lossy() };
             let is_match = last.matches(&name.to_string_lossy()) && !matches_hidden(pattern, &text);

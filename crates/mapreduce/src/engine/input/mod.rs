@@ -155,7 +155,7 @@ pub(super) fn local_path(input: &str) -> Option<&str> {
         return Some(input);
     }
     let (scheme, rest) = input.split_once("://")?;
-    let path = rest.strip_prefix("localhost").unwrap_or(rest);
+    let path = rest.trim_prefix("localhost");
     (scheme.eq_ignore_ascii_case("file") && path.starts_with('/')).then_some(path)
 }
 

@@ -1,5 +1,6 @@
 //! The lines of the commands of a job that was written for Hadoop Streaming.
 
+use std::fmt::NumBuffer;
 use std::io::{self, Write};
 
 use crate::engine::part_writer::write_joined;
@@ -13,9 +14,9 @@ pub(super) fn write_record(
     offset: u64,
     line: &[u8],
 ) -> io::Result<()> {
-    let mut digits = itoa::Buffer::new();
+    let mut digits = NumBuffer::new();
     let (key, value) = match &rules.record {
-        RecordKey::Offset => (digits.format(offset).as_bytes(), line),
+        RecordKey::Offset => (offset.format_into(&mut digits).as_bytes(), line),
         RecordKey::Before(separator) => cut(line, separator.as_bytes(), 1),
     };
     match &rules.map_input {

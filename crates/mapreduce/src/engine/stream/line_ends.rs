@@ -8,8 +8,8 @@ use crate::logic::text::UTF8_MARK;
 /// the first line.
 #[inline]
 pub(super) fn trim(line: &[u8], is_first: bool) -> &[u8] {
-    let line = if is_first { line.strip_prefix(UTF8_MARK).unwrap_or(line) } else { line };
-    line.strip_suffix(b"\r").unwrap_or(line)
+    let line = if is_first { line.trim_prefix(UTF8_MARK) } else { line };
+    line.trim_suffix(b"\r")
 }
 
 /// The output of a command. If a CR ends lines, CR and CRLF are replaced by LF.

@@ -61,7 +61,7 @@ impl Head {
         let mut bytes = Vec::new();
         let is_executable = file.metadata()?.permissions().mode() & 0o111 != 0;
         file.take(HEAD_BYTES).read_to_end(&mut bytes)?;
-        let text = bytes.strip_prefix(UTF8_MARK).unwrap_or(&bytes);
+        let text = bytes.trim_prefix(UTF8_MARK);
         let line = text.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         Ok(Self {
             is_executable,
@@ -140,7 +140,7 @@ fn copy_program(source: &Path, target: &Path, head: &Head) -> io::Result<()> {
 /// Removes the byte order mark of a script, and the CR of its line ends, which shells take for a part of the last word.
 /// If an archive follows the first line, as in a Python application, it stays as it is.
 fn for_unix(script: &[u8]) -> Vec<u8> {
-    let script = script.strip_prefix(UTF8_MARK).unwrap_or(script);
+    let script = script.trim_prefix(UTF8_MARK);
     let is_text = !script.contains(&0);
     let mut converted = Vec::with_capacity(script.len());
     for (number, line) in script.split_inclusive(|byte| *byte == b'\n').enumerate() {

@@ -1,4 +1,4 @@
-//! Converts between the released types, which cannot get new fields, and the types that the engine uses.
+//! Converts between the types that are stored and sent, and those that the engine uses.
 //!
 //! A [`Job`] carries its [`JobOptions`] as variables of its environment, and a [`Report`] carries the feature level of
 //! a worker among its job IDs. Nodes of all releases store and pass on both. No other module knows these encodings.
