@@ -4,7 +4,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use quorate::client::{Bytes, Error, Event, KeyChange, Leader, Receipt, Record, RequestError};
+use quorate::client::{Bytes, Error, Event, KeyChange, Leader, Receipt, Record};
 
 use crate::records;
 
@@ -146,22 +146,14 @@ impl From<Error> for Failure {
             Error::NotFound { .. } | Error::VersionMismatch { .. } => Kind::Conflict,
             Error::Limit { .. } => Kind::LimitExceeded,
             Error::LockLost { .. } => Kind::LockLost,
-            Error::Invalid(_) => Kind::InvalidRequest,
             Error::PermissionDenied(_) => Kind::PermissionDenied,
+            Error::Compacted { asked, oldest } => {
+                let text = format!("the history begins at revision {oldest}, and no longer has {asked}");
+                return Failure::new(Kind::HistoryLost, text);
+            }
+            Error::HistoryReplaced => Kind::HistoryLost,
+            _ => Kind::InvalidRequest,
         };
         Failure::new(kind, error)
-    }
-}
-
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Failure {
-        match error {
-            RequestError::Compacted { asked, oldest } => {
-                let text = format!("the history begins at revision {oldest}, and no longer has {asked}");
-                Failure::new(Kind::HistoryLost, text)
-            }
-            RequestError::HistoryReplaced => Failure::new(Kind::HistoryLost, error),
-            error => Error::from(error).into(),
-        }
     }
 }

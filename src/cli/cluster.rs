@@ -68,7 +68,7 @@ pub(super) struct ClusterArgs {
 
 /// Parses a node ID such as `2` or `n2`.
 pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
-    match text.strip_prefix('n').unwrap_or(text).parse() {
+    match text.trim_prefix('n').parse() {
         Ok(id) if id > 0 => Ok(NodeId(id)),
         _ => {
             Err(Failure::usage(format!("{text:?} is not a valid node ID; write its number, such as 2 or n2")))

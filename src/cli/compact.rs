@@ -33,7 +33,7 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let (compacted, text) = self.cluster.run(async |client| match &self.below {
             Point::Plain(below) => {
-                let compacted = client.compact(*below).await.map_err(ClerkError::from)?;
+                let compacted = client.compact(*below).await?;
                 Ok((compacted, outcome_text("the history", *below, compacted)))
             }
             Point::OfShards(moment) => {

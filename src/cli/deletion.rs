@@ -15,7 +15,7 @@ use super::output::{note, print, warn};
 use super::selection::{Keys, command_line, words_of};
 use super::text::{age_text, counted, size_text};
 use super::times;
-use crate::client::{Client, Moment, RequestError, unexpected_response};
+use crate::client::{Client, Moment, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, Changes, Lifetime, Op, OpResult, Range, Record, Revision, Revisions};
@@ -204,7 +204,7 @@ pub(super) async fn delete_prefix(
             deleted.leased = leased;
             deleted.undo = Some(command_line("undo", words_of(&keys, &selection), cluster))
         }
-        Some(Err(RequestError::Compacted { .. })) => deleted.is_lost = true,
+        Some(Err(ClerkError::Compacted { .. })) => deleted.is_lost = true,
         _ => {}
     }
     Ok(deleted)
@@ -224,7 +224,7 @@ async fn selection_of(
     mut request: Audit,
     range: &Range,
     before: &Moment,
-) -> Result<(Selection, u64), RequestError> {
+) -> Result<(Selection, u64), ClerkError> {
     let mut revisions = BTreeMap::new();
     let mut samples = Vec::new();
     let readers = client.audits(Audit { max_bytes: SAMPLE_BYTES, ..request.clone() }).await?;
@@ -261,10 +261,10 @@ async fn first_change(
     client: &Client,
     range: &Range,
     after: Revision,
-) -> Result<Option<Record>, RequestError> {
+) -> Result<Option<Record>, ClerkError> {
     let mut request = Changes { max_bytes: 1, ..Changes::of(range, after) };
     loop {
-        let reply = client.try_read(Op::Changes(Box::new(request.clone()))).await?;
+        let reply = client.read(Op::Changes(Box::new(request.clone()))).await?;
         let OpResult::Changes { events, upto, skip } = reply.result else {
             return Err(unexpected_response().into());
         };

@@ -555,7 +555,7 @@ impl GetArgs {
             Ok(match &at {
                 Some(at) => {
                     let at = at.of_key(&client, key).await?;
-                    client.get_at(key.clone(), at).await.map_err(ClerkError::from)?
+                    client.get_at(key.clone(), at).await?
                 }
                 None => client.get(key.clone()).await?,
             })

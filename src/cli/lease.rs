@@ -178,7 +178,7 @@ impl Args {
                     let [id] = id.candidates(client, shard).await?[..] else {
                         return Err(Failure::usage("an ID of etcd names no shard; choose one with --shard"));
                     };
-                    client.grant_lease_with_id(id, ttl).await.map_err(ClerkError::from)?
+                    client.grant_lease_with_id(id, ttl).await?
                 }
                 Action::Grant { ttl, key: Some(key), .. } => {
                     client.grant_lease_for(key.as_bytes(), ttl).await?

@@ -298,7 +298,7 @@ fn handle_parse_error(error: &clap::Error) -> u8 {
     }
     if error.use_stderr() && wants_json() {
         let text = error.to_string();
-        let failure = Failure::usage(text.strip_prefix("error: ").unwrap_or(&text).trim_end());
+        let failure = Failure::usage(text.trim_prefix("error: ").trim_end());
         return report(&failure, true);
     }
     if error.use_stderr() && journal::receives(&std::io::stderr()) {

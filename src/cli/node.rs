@@ -268,7 +268,7 @@ pub(super) fn load(file: Option<&Path>, data: Option<&Path>) -> Result<(Config, 
             }
             // Not in local.toml, on which existing files and programs are based.
             let mut config = Config::local();
-            config.http_api.api = HttpApi::Write;
+            config.http.api = HttpApi::Write;
             (config, None)
         }
     };
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn the_http_api_is_on_without_a_configuration_file() {
-        assert_eq!(load(None, None).expect("it is built in").0.http_api.api, HttpApi::Write);
+        assert_eq!(load(None, None).expect("it is built in").0.http.api, HttpApi::Write);
     }
 
     #[test]

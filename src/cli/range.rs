@@ -11,7 +11,7 @@ use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
 use super::revisions::Point;
 use super::text::{self, Keep, escape};
-use crate::client::{Client, RequestError};
+use crate::client::{Client};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Order, Range, Record, Select};
@@ -112,7 +112,7 @@ impl From<Field> for Order {
     }
 }
 
-async fn count(client: &Client, range: Range, at: Point) -> Result<u64, RequestError> {
+async fn count(client: &Client, range: Range, at: Point) -> Result<u64, ClerkError> {
     match at {
         Point::Plain(at) => client.count(range, at).await,
         Point::OfShards(moment) => {
@@ -149,7 +149,7 @@ impl Args {
             if !self.count {
                 return self.list(&client, range, at).await;
             }
-            let count = count(&client, range, at).await.map_err(ClerkError::from)?;
+            let count = count(&client, range, at).await?;
             print(self.cluster.json, count, &json!({"count": count}))
         })
     }
@@ -186,7 +186,7 @@ impl Args {
                 Point::Plain(at) => client.select(Select { at, ..select }),
                 Point::OfShards(moment) => client.select_at(select, moment),
             };
-            while print_page(selection.next().await.map_err(ClerkError::from)?)? {}
+            while print_page(selection.next().await?)? {}
             return out.finish();
         }
         let mut pages = if range.start.starts_with(RESERVED_KEYS.as_bytes()) {

@@ -28,7 +28,7 @@ impl Named {
             let Some((shard, revision)) = text.split_once(':') else {
                 return Some(Named { shard: None, revision: text.parse().ok()? });
             };
-            let shard = shard.strip_prefix('s').unwrap_or(shard).parse().ok().filter(|shard| *shard > 0)?;
+            let shard = shard.trim_prefix('s').parse().ok().filter(|shard| *shard > 0)?;
             Some(Named { shard: Some(ShardId(shard)), revision: revision.parse().ok()? })
         };
         parse().ok_or_else(|| invalid(text))

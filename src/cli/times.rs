@@ -73,7 +73,7 @@ fn parse_at(text: &str, now_ms: u64, local: &impl TimeZone) -> Result<Span, Stri
         let first_ms = seconds.parse::<u32>().map(u64::from).map_err(|_| unclear())? * SECOND_MS;
         return Ok(Span { first_ms, last_ms: first_ms + SECOND_MS - 1 });
     }
-    let duration = text.strip_suffix("ago").unwrap_or(text).trim_start_matches('-').trim();
+    let duration = text.trim_suffix("ago").trim_start_matches('-').trim();
     // A bare number could be a revision.
     if let Some(ms) = parse_ms(duration).ok().filter(|_| duration.ends_with(char::is_alphabetic)) {
         return Ok(instant(now_ms.saturating_sub(ms)));
@@ -122,7 +122,7 @@ fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Optio
     } else {
         return Err(None);
     };
-    let time = time.strip_prefix('T').unwrap_or(time).trim();
+    let time = time.trim_prefix('T').trim();
     if time.is_empty() {
         let next_ms = start_of(day + Days::new(1), zone).ok_or(None)?;
         return Ok(Span { first_ms: start_of(day, zone).ok_or(None)?, last_ms: next_ms - 1 });

@@ -8,11 +8,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
+use crate::logic::clerk_error::ClerkError;
 use super::cluster::ClusterArgs;
 use super::output::{Output, printable_json};
 use super::process_tree::exit_code;
 use super::text::{self, Keep, escape, parse_ttl};
-use crate::client::{Batch, Client, Cursor, RequestError, Source, Update, WatchOptions};
+use crate::client::{Batch, Client, Cursor, Source, Update, WatchOptions};
 use crate::launcher::end_with_parent;
 use crate::launcher::tether::Tether;
 use crate::logic::kv::op::{Event, Record};
@@ -228,17 +229,17 @@ impl Lines {
     }
 }
 
-fn failure(error: RequestError) -> Failure {
+fn failure(error: ClerkError) -> Failure {
     let message = match error {
-        RequestError::Compacted { asked, oldest } => format!(
+        ClerkError::Compacted { asked, oldest } => format!(
             "the watch needs revision {asked}, but the history begins at revision {oldest}; use --initial to start \
              over from the current keys, or raise history.max_bytes"
         ),
-        RequestError::HistoryReplaced => {
+        ClerkError::HistoryReplaced => {
             format!("{error}; use --initial to start over from the current keys")
         }
-        RequestError::FutureRevision { .. } => format!("{error}; is the cursor from another cluster?"),
-        error => return crate::Error::from(error).into(),
+        ClerkError::FutureRevision { .. } => format!("{error}; is the cursor from another cluster?"),
+        error => return error.into(),
     };
     Failure::new(exit::REFUSED, message)
 }

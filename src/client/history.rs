@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{Client, IntoBytes, RequestError, unexpected_response};
+use super::{Client, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditEntry, AuditPage, Event, Op, OpResult, Range, Revision};
@@ -96,11 +96,11 @@ pub(crate) struct Audits {
 }
 
 impl Audits {
-    pub(crate) async fn next(&mut self) -> Result<Option<AuditPage>, RequestError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<AuditPage>, ClerkError> {
         if self.is_done {
             return Ok(None);
         }
-        let reply = self.client.try_read(Op::Audit(Box::new(self.request.clone()))).await?;
+        let reply = self.client.read(Op::Audit(Box::new(self.request.clone()))).await?;
         let OpResult::Audit(page) = reply.result else { return Err(unexpected_response().into()) };
         self.revision = reply.revision;
         match page.next {

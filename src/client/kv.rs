@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::errors::detailed_reply;
 use super::lock::OwnQueues;
-use super::{Client, Fence, IntoBytes, RequestError, unexpected_response};
+use super::{Client, Fence, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{
+use crate::logic::kv::op::{KvError, 
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
 };
 use crate::messages::call::Action;
+use crate::messages::client::Answer;
 use crate::messages::clerk::Renew;
 
 /// A lease. Its keys are deleted when it is not renewed in time.
@@ -293,13 +293,13 @@ impl Client {
         let is_sharded = self.sharding().await?.all().nth(1).is_some();
         while let Some(shard) = self.shard.or((!is_sharded).then_some(ShardId(1))) {
             let id = id_of(shard, self.random());
-            match self.try_write(Command::GrantWithId { lease: id, ttl_ms }).await {
+            match self.write(Command::GrantWithId { lease: id, ttl_ms }).await {
                 // A named request would get the same answer again.
                 granted if self.request_name.is_some() => return lease(granted?),
                 // If the request did grant a lease, it has no keys and expires.
-                Err(RequestError::LeaseExists { .. } | RequestError::Other(ClerkError::Maybe)) => {}
+                Err(ClerkError::LeaseExists { .. } | ClerkError::Maybe) => {}
                 // The feature level is too low. With another cause, the next request fails in the same way.
-                Err(RequestError::Other(ClerkError::Invalid(_))) => break,
+                Err(ClerkError::Invalid(_)) => break,
                 granted => return lease(granted?),
             }
         }
@@ -357,7 +357,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn write(&self, command: Command) -> Result<Reply, ClerkError> {
-        Ok(detailed_reply(self.call(Action::Write(command)).await?)?)
+        reply_in(self.call(Action::Write(command)).await?)
     }
 
     /// Executes a read with the consistency of this client, and returns the whole reply.
@@ -365,7 +365,22 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the operation is not a read.
     pub async fn read(&self, op: Op) -> Result<Reply, ClerkError> {
-        Ok(detailed_reply(self.call(self.read_action(op, 0)).await?)?)
+        reply_in(self.call(self.read_action(op, 0)).await?)
+    }
+}
+
+/// Returns the reply in the answer to a read or a write.
+pub(super) fn reply_in(answer: Answer) -> Result<Reply, ClerkError> {
+    match answer {
+        Answer::Kv(reply) => Ok(reply),
+        // A caller reacts to these in the same way, whichever operation of a transaction has met them.
+        Answer::Rejected(error) => Err(match error.cause() {
+            cause @ (KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. }) => {
+                cause.clone().into()
+            }
+            _ => error.into(),
+        }),
+        Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(unexpected_response()),
     }
 }
 

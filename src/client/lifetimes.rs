@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::kv::{lease, version};
-use super::{Client, IntoBytes, Lease, RequestError, unexpected_response};
+use super::{Client, IntoBytes, Lease, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Range, Version};
 
@@ -38,11 +38,11 @@ impl Client {
     /// Like [`grant_lease`](Self::grant_lease), with an ID of the caller's choice: a shard, and a number above 0.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`LeaseExists`](RequestError::LeaseExists) if the ID is in use.
-    pub async fn grant_lease_with_id(&self, id: LeaseId, ttl: Duration) -> Result<Lease, RequestError> {
+    /// See [`ClerkError`]; [`LeaseExists`](ClerkError::LeaseExists) if the ID is in use.
+    pub async fn grant_lease_with_id(&self, id: LeaseId, ttl: Duration) -> Result<Lease, ClerkError> {
         self.check_shard_of(id).await?;
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        Ok(lease(self.try_write(Command::GrantWithId { lease: id, ttl_ms }).await?)?)
+        Ok(lease(self.write(Command::GrantWithId { lease: id, ttl_ms }).await?)?)
     }
 
     /// Returns the state of a lease, or `None` if it has ended or never existed.

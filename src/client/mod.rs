@@ -120,7 +120,6 @@ mod clock;
 #[doc(hidden)]
 pub mod environment;
 mod ephemeral;
-mod errors;
 mod history;
 mod host;
 mod into_bytes;
@@ -158,7 +157,6 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::cache::{Cache, CacheChanges, CacheSnapshot, CacheSubscription, CacheUpdate};
 pub(crate) use self::clock::LeaseClock;
 pub use self::ephemeral::Ephemeral;
-pub use self::errors::RequestError;
 pub use self::history::KeyChange;
 #[cfg(feature = "server")]
 pub(crate) use self::history::{Audits, json_of_change};

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
 
 use super::Client;
-use super::errors::detailed_reply;
+use super::kv::reply_in;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::named;
@@ -99,7 +99,7 @@ impl Client {
         // This command leaves the sequence number of the session free.
         match self.send_named(stamp, Command::Renew { lease: stamp.session }).await {
             Err(ClerkError::Timeout { cause, .. }) => Err(ClerkError::Timeout { maybe: false, cause }),
-            answer => Ok(detailed_reply(answer?).map(drop)?),
+            answer => reply_in(answer?).map(drop),
         }
     }
 

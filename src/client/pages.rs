@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 
 use super::moment::Moment;
 use super::select::Selected;
-use super::{Client, RequestError, unexpected_response};
+use super::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
@@ -63,8 +63,8 @@ impl Client {
                 match client.past_page(range.clone(), *at).await {
                     Ok(page) => return Ok((page, None)),
                     // The cluster does not use the feature level of the history.
-                    Err(RequestError::Other(ClerkError::Invalid(_))) if !self.is_atomic => {}
-                    Err(RequestError::Other(error)) => return Err(error),
+                    Err(ClerkError::Invalid(_)) if !self.is_atomic => {}
+                    Err(error) if !error.is_history_lost() => return Err(error),
                     Err(_) if self.is_atomic => {
                         return Err(ClerkError::Invalid(format!(
                             "the history of {shard} has lost revision {at}, so the listing cannot show one moment; \
@@ -102,7 +102,7 @@ impl Client {
         }
     }
 
-    async fn past_page(&self, range: Range, at: Revision) -> Result<Page, RequestError> {
+    async fn past_page(&self, range: Range, at: Revision) -> Result<Page, ClerkError> {
         let Selected { records, rest, .. } = self.select_once(&Select { at, ..range.into() }).await?;
         Ok(Page { records, next: rest.map(|rest| rest.range.start) })
     }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use super::moment::Moment;
-use super::{Client, IntoBytes, RequestError, unexpected_response, without_position};
+use super::{Client, IntoBytes, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision};
 
@@ -109,13 +109,13 @@ impl Client {
     /// the history did not reach back that far. With several shards, choose one with [`with_shard`](Self::with_shard).
     ///
     /// # Errors
-    /// See [`RequestError`]. Only administrators may compact.
-    pub async fn compact(&self, below: Revision) -> Result<bool, RequestError> {
+    /// See [`ClerkError`]. Only administrators may compact.
+    pub async fn compact(&self, below: Revision) -> Result<bool, ClerkError> {
         if self.shard.is_none() && !self.sharding().await?.is_single() {
             let text = "each shard has revisions of its own; choose one with `--shard N`";
             return Err(ClerkError::Invalid(text.to_owned()).into());
         }
-        match self.try_write(Command::Compact { below }).await?.result {
+        match self.write(Command::Compact { below }).await?.result {
             OpResult::Compacted(was_longer) => Ok(was_longer),
             _ => Err(unexpected_response().into()),
         }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::moment::Moment;
 use super::pages::{MERGED_BYTES, key_after, share_of};
-use super::{Client, IntoBytes, RequestError, unexpected_response};
+use super::{Client, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
@@ -18,12 +18,12 @@ impl Client {
     /// Returns a key as it was at a revision of its shard, or `None` if it did not exist then. Revision 0 means now.
     ///
     /// # Errors
-    /// See [`RequestError`].
+    /// See [`ClerkError`].
     pub async fn get_at<K>(
         &self,
         key: impl IntoBytes<K>,
         at: Revision,
-    ) -> Result<Option<Record>, RequestError> {
+    ) -> Result<Option<Record>, ClerkError> {
         let select = key_at(key.into_bytes(), at);
         self.shards_of_select(&select).await?;
         Ok(self.select_once(&select).await?.records.pop())
@@ -34,13 +34,13 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Selection::next`].
-    pub async fn count(&self, range: Range, at: Revision) -> Result<u64, RequestError> {
+    pub async fn count(&self, range: Range, at: Revision) -> Result<u64, ClerkError> {
         let select = &Select { range, at, count_only: true, ..Select::default() };
         let shards = self.shards_of_select(select).await?;
         let moment = &self.moment_of(&select.range).await?;
         let count = |shard| async move {
             let count = self.with_shard(shard).select_once(&at_moment(select, moment, shard)).await?.count;
-            count.ok_or_else(|| RequestError::from(unexpected_response()))
+            count.ok_or_else(|| unexpected_response())
         };
         join_all(shards.into_iter().map(count)).await.into_iter().sum()
     }
@@ -98,8 +98,8 @@ impl Client {
     }
 
     /// Sends a selection to one shard.
-    pub(super) async fn select_once(&self, select: &Select) -> Result<Selected, RequestError> {
-        let Reply { revision, result } = self.try_read(Op::Select(Box::new(select.clone()))).await?;
+    pub(super) async fn select_once(&self, select: &Select) -> Result<Selected, ClerkError> {
+        let Reply { revision, result } = self.read(Op::Select(Box::new(select.clone()))).await?;
         let OpResult::Selected { records, more, count } = result else {
             return Err(unexpected_response().into());
         };
@@ -171,10 +171,10 @@ impl Selection {
     /// retry the same page.
     ///
     /// # Errors
-    /// See [`RequestError`]. [`Compacted`](RequestError::Compacted) also if the history loses the revision before the
+    /// See [`ClerkError`]. [`Compacted`](ClerkError::Compacted) also if the history loses the revision before the
     /// last page. [`Invalid`](ClerkError::Invalid) if the keys are in several shards and the selection names or sorts
     /// by revisions.
-    pub async fn next(&mut self) -> Result<Option<Vec<Record>>, RequestError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<Record>>, ClerkError> {
         let sharding = self.client.sharding().await?;
         if self.cursors.is_none() {
             self.start().await?;
@@ -186,7 +186,7 @@ impl Selection {
             return Ok(None);
         }
         let filled = join_all(cursors.iter_mut().map(|cursor| cursor.fill(client, sharding))).await;
-        filled.into_iter().collect::<Result<(), RequestError>>()?;
+        filled.into_iter().collect::<Result<(), ClerkError>>()?;
         let mut records = take_merged(cursors, select);
         let dropped = records.len().min(usize::try_from(select.offset).unwrap_or(usize::MAX));
         select.offset -= dropped as u64;
@@ -201,7 +201,7 @@ impl Selection {
     ///
     /// # Errors
     /// As for [`next`](Self::next).
-    pub async fn all(mut self) -> Result<Vec<Record>, RequestError> {
+    pub async fn all(mut self) -> Result<Vec<Record>, ClerkError> {
         let mut all = Vec::new();
         while let Some(records) = self.next().await? {
             all.extend(records);
@@ -234,7 +234,7 @@ impl Selection {
 
 impl Cursor {
     /// Reads the next page if all records were returned.
-    async fn fill(&mut self, client: &Client, sharding: Sharding) -> Result<(), RequestError> {
+    async fn fill(&mut self, client: &Client, sharding: Sharding) -> Result<(), ClerkError> {
         if !self.records.is_empty() {
             return Ok(());
         }

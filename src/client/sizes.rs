@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::level::json_of_name;
 use super::pages::key_after;
-use super::{Client, Range, RequestError, Select, unexpected_response};
+use super::{Client, Range, Select, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::features::CLIENTS;
@@ -151,7 +151,7 @@ impl Tally {
                 Ok(None) => return Ok(self.finish()),
                 // A busy store may compact the first page's revision. The sums need no consistent snapshot, so
                 // continue.
-                Err(RequestError::Compacted { .. }) if !rest.start.starts_with(RESERVED_KEYS.as_bytes()) => {
+                Err(ClerkError::Compacted { .. }) if !rest.start.starts_with(RESERVED_KEYS.as_bytes()) => {
                     pages = select(&rest);
                     continue;
                 }

@@ -20,7 +20,7 @@ use self::follower::Follower;
 pub(super) use self::lanes::{Lanes, Seat};
 pub(super) use self::listing::apply_events;
 pub use self::listing::{ListAndWatch, Update};
-use super::{Client, IntoBytes, RequestError, unexpected_response};
+use super::{Client, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
@@ -128,15 +128,15 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`RequestError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
-    pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, RequestError> {
+    /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
+    pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, ClerkError> {
         let options: WatchOptions = options.into();
         let (seats, cursor) = self.prepare_watch(&options).await?;
         Ok(Watch::new(options, cursor).start(&seats))
     }
 
     /// Returns a watch's seats (its places on the polling connections), and its first position.
-    async fn prepare_watch(&self, options: &WatchOptions) -> Result<(Vec<Arc<Seat>>, Cursor), RequestError> {
+    async fn prepare_watch(&self, options: &WatchOptions) -> Result<(Vec<Arc<Seat>>, Cursor), ClerkError> {
         let shards = self.shards_of_range(&Op::Range(options.range.clone())).await?;
         let now = self.current_cursor(&options.range, &shards).await?;
         let cursor = match &options.after {
@@ -147,18 +147,18 @@ impl Client {
     }
 
     /// Returns the current revision of each shard. This also checks that the range can be watched.
-    async fn current_cursor(&self, range: &Range, shards: &[ShardId]) -> Result<Cursor, RequestError> {
+    async fn current_cursor(&self, range: &Range, shards: &[ShardId]) -> Result<Cursor, ClerkError> {
         let asked = shards.iter().map(|&shard| {
             let client = self.with_shard(shard);
             let op = Op::Changes(Box::new(Changes::of(range, Revision::MAX)));
-            async move { Ok::<_, RequestError>((shard, client.try_read(op).await?.revision)) }
+            async move { Ok::<_, ClerkError>((shard, client.read(op).await?.revision)) }
         });
         Ok(try_join_all(asked).await?.into_iter().collect())
     }
 }
 
 /// Returns the positions of `cursor` in the shards of `now`.
-fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, RequestError> {
+fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, ClerkError> {
     let mut resumed = Cursor::default();
     for (shard, current) in now.revisions() {
         let (asked, skip) = cursor.position(shard).ok_or_else(|| {
@@ -169,7 +169,7 @@ fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, 
             ))
         })?;
         if asked > current && !allows_future {
-            return Err(RequestError::FutureRevision { asked, current });
+            return Err(ClerkError::FutureRevision { asked, current });
         }
         resumed.set(shard, asked, skip);
     }
@@ -177,22 +177,22 @@ fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, 
 }
 
 /// Whether a request may succeed later.
-pub(super) fn may_pass(error: &RequestError) -> bool {
+pub(super) fn may_pass(error: &ClerkError) -> bool {
     use ClerkError::{Overloaded, Timeout, Unavailable};
-    matches!(error, RequestError::Other(Timeout { .. } | Unavailable(_) | Overloaded { .. }))
+    matches!(error, Timeout { .. } | Unavailable(_) | Overloaded { .. })
 }
 
 /// A request in progress, which does not depend on what has started it.
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The follower to poll next, and the outcome of its last poll.
-type Polled = (Follower, Result<Reply, RequestError>);
+type Polled = (Follower, Result<Reply, ClerkError>);
 
 /// The changes of a range of keys; see [`Client::watch`].
 ///
 /// A watch has no queue. While the program does not read, the watch polls each shard until one batch of events is
 /// pending, so changes of other keys do not make it fall behind. The stream ends only after an error:
-/// [`RequestError::Compacted`] if the watch has fallen behind the history, [`RequestError::HistoryReplaced`], or
+/// [`ClerkError::Compacted`] if the watch has fallen behind the history, [`ClerkError::HistoryReplaced`], or
 /// [`PermissionDenied`](ClerkError::PermissionDenied).
 #[must_use = "a watch ends when it is dropped"]
 pub struct Watch {
@@ -215,7 +215,7 @@ impl Watch {
     }
 
     /// Returns the next batch, as the stream does. Dropping the future loses nothing.
-    pub async fn next(&mut self) -> Option<Result<Batch, RequestError>> {
+    pub async fn next(&mut self) -> Option<Result<Batch, ClerkError>> {
         StreamExt::next(self).await
     }
 
@@ -240,7 +240,7 @@ impl Watch {
     }
 
     /// Advances the cursor by a reply. Returns its batch, unless that is of no interest.
-    fn accept(&mut self, shard: ShardId, reply: Reply) -> Result<Option<Batch>, RequestError> {
+    fn accept(&mut self, shard: ShardId, reply: Reply) -> Result<Option<Batch>, ClerkError> {
         let OpResult::Changes { events, upto, skip } = reply.result else {
             return Err(unexpected_response().into());
         };
@@ -252,7 +252,7 @@ impl Watch {
 }
 
 impl Stream for Watch {
-    type Item = Result<Batch, RequestError>;
+    type Item = Result<Batch, ClerkError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
@@ -292,7 +292,7 @@ pub(crate) enum Source {
 
 #[cfg(feature = "server")]
 impl Source {
-    pub(crate) async fn next(&mut self) -> Result<Update, RequestError> {
+    pub(crate) async fn next(&mut self) -> Result<Update, ClerkError> {
         let next = match self {
             Source::Changes(watch) => watch.next().await.map(|batch| batch.map(Update::Changed)),
             Source::Listed(updates) => updates.next().await,

@@ -59,6 +59,7 @@ pub(crate) const ZONE_VARIABLE: &str = "QUORATE_ZONE";
 /// may panic or not work if they are out of range.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Config {
     pub cluster: ClusterConfig,
     pub node: NodeConfig,
@@ -68,8 +69,6 @@ pub struct Config {
     pub leaders: LeadersConfig,
     pub security: SecurityConfig,
     pub http: HttpConfig,
-    #[serde(skip)]
-    pub http_api: HttpApiConfig,
     pub etcd: EtcdConfig,
     pub storage: StorageConfig,
     pub scrub: ScrubConfig,
@@ -96,6 +95,7 @@ pub struct Config {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ClusterConfig {
     pub id: String,
     pub shards: u32,
@@ -122,6 +122,7 @@ impl Default for ClusterNode {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub address: String,
@@ -157,6 +158,7 @@ pub struct MemberConfig {
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ListenConfig {
     pub address: String,
     #[serde(default)]
@@ -165,6 +167,7 @@ pub struct ListenConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RaftConfig {
     pub election_timeout_ms: u64,
     pub max_log_bytes: u64,
@@ -173,20 +176,17 @@ pub struct RaftConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct SecurityConfig {
     pub certificates: PathBuf,
     pub insecure: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct HttpConfig {
     pub address: String,
-}
-
-/// The further keys of the table `http`. [`HttpConfig`] cannot gain fields.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[non_exhaustive]
-pub struct HttpApiConfig {
     pub api: HttpApi,
     pub hosts: Vec<String>,
 }
@@ -275,6 +275,7 @@ pub struct EtcdPortConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct StorageConfig {
     pub segment_bytes: u64,
     pub snapshot_after_log_bytes: u64,
@@ -304,6 +305,7 @@ pub struct ScrubConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct LimitsConfig {
     pub max_key_bytes: u64,
     pub max_value_bytes: u64,
@@ -332,6 +334,7 @@ pub struct RestoreConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct NetConfig {
     pub queue_bytes: u64,
     pub connect_timeout_ms: u64,
@@ -350,6 +353,7 @@ pub struct HealingConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct SupervisionConfig {
     pub max_restarts: u32,
     pub window_s: u64,
@@ -358,12 +362,14 @@ pub struct SupervisionConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RuntimeConfig {
     pub arbiters: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct MapReduceConfig {
     pub enabled: bool,
     pub worker: bool,
@@ -377,6 +383,7 @@ pub struct MapReduceConfig {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct LogConfig {
     pub level: String,
     pub format: LogFormat,
@@ -399,12 +406,14 @@ pub enum LogFormat {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ChaosConfig {
     pub enabled: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct LauncherConfig {
     pub ready_timeout_s: u64,
     pub stop_timeout_s: u64,
@@ -414,6 +423,7 @@ pub struct LauncherConfig {
 
 /// Values without a key: the defaults suit every cluster. Tests change them to reach limits with little data.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct InternalConfig {
     /// The highest feature level that the node supports. Tests of upgrades set a lower one.
     pub level: Level,

@@ -303,7 +303,7 @@ fn has_local_host(state: &AppState, request: &Request) -> bool {
     authority.is_ok_and(|authority| {
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         host.rsplit('.').next() == Some("localhost")
-            || state.shared.config.http_api.hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
+            || state.shared.config.http.hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
 }
@@ -393,7 +393,7 @@ fn name_and_password(headers: &HeaderMap) -> Option<(String, String)> {
 }
 
 async fn page(State(state): State<Arc<AppState>>, html: &'static str) -> impl IntoResponse {
-    let api = match state.shared.config.http_api.api {
+    let api = match state.shared.config.http.api {
         HttpApi::Off => "off",
         HttpApi::Read => "read",
         HttpApi::Write => "write",

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::error::Reason;
 use super::format::{self, EntryId, Flag, Keys, Log, MAX_NAME_BYTES, Manifest, Marks, Progress, Stored};
 use super::identity::Description;
-use crate::client::{Client, Consistency, Cursor, RequestError, Watch, WatchOptions, unexpected_response};
+use crate::client::{Client, Consistency, Cursor, Watch, WatchOptions, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::limits::{Exceeded, Limit};
@@ -345,11 +345,11 @@ async fn until_current<T>(read: impl AsyncFn() -> Result<Option<T>, Failure>) ->
     Err(ClerkError::Unavailable(text.to_owned()).into())
 }
 
-fn unless_outdated<T>(outcome: Result<T, RequestError>) -> Result<Option<T>, ClerkError> {
+fn unless_outdated<T>(outcome: Result<T, ClerkError>) -> Result<Option<T>, ClerkError> {
     match outcome {
         Ok(value) => Ok(Some(value)),
-        Err(RequestError::Other(error)) => Err(error),
-        Err(_) => Ok(None),
+        Err(error) if error.is_history_lost() => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -368,7 +368,7 @@ fn first_record(results: &[OpResult]) -> Result<Option<&Record>, ClerkError> {
 
 /// Whether the same read may succeed later.
 pub(super) fn may_pass(error: &ClerkError) -> bool {
-    !matches!(error, ClerkError::Invalid(_) | ClerkError::PermissionDenied(_))
+    !matches!(error, ClerkError::Invalid(_) | ClerkError::PermissionDenied(_)) && !error.is_history_lost()
 }
 
 pub(super) fn is_full(error: &ClerkError) -> bool {

@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::run::Broken;
 use super::watch::Watch;
 use super::watchers::RULE;
-use crate::client::{Client, RequestError};
+use crate::client::{Client};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, Order, Range, Revision, Select, Txn};
@@ -66,14 +66,14 @@ impl PastClient {
         let order = [Order::Key, Order::Key, Order::Modified, Order::Value][random.usize(0..4)];
         let select = Select { at, order, count: random.bool(), reverse: random.bool(), ..range.into() };
         let is_committed = at <= self.monitor.oracle(|oracle| oracle.revision(shard));
-        let outcome = self.client.with_shard(shard).try_read(Op::Select(Box::new(select.clone()))).await;
+        let outcome = self.client.with_shard(shard).read(Op::Select(Box::new(select.clone()))).await;
         self.monitor.oracle(|oracle| match outcome {
             Ok(reply) => oracle.check_select(shard, &select, reply.result),
-            Err(RequestError::Compacted { asked, oldest }) if asked == at => {
+            Err(ClerkError::Compacted { asked, oldest }) if asked == at => {
                 oracle.check_compacted(shard, at, oldest)
             }
-            Err(RequestError::FutureRevision { .. }) if !is_committed => Ok(()),
-            Err(RequestError::Other(ClerkError::Timeout { .. } | ClerkError::Unavailable(_))) => Ok(()),
+            Err(ClerkError::FutureRevision { .. }) if !is_committed => Ok(()),
+            Err(ClerkError::Timeout { .. } | ClerkError::Unavailable(_)) => Ok(()),
             Err(error) => Err((RULE, format!("{select:?} fails: {error}"))),
         })
     }

@@ -157,7 +157,7 @@ fn configure(config: &mut Config, shards: u32, random: &mut fastrand::Rng) {
     etcd::open_port(config);
     if random.bool() {
         config.http.address = format!("n{ID_PLACEHOLDER}:{}", ports::HTTP_PORT);
-        config.http_api.api = crate::node::config::HttpApi::Write;
+        config.http.api = crate::node::config::HttpApi::Write;
     }
 }
 

@@ -13,7 +13,7 @@ use super::cluster::Cluster;
 use super::oracle::without_ttls;
 use super::run::Broken;
 use super::watch::Watch;
-use crate::client::{Batch, Client, Cursor, RequestError, WatchOptions};
+use crate::client::{Batch, Client, Cursor, WatchOptions};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Range, Revision};
@@ -104,7 +104,7 @@ impl Checker {
             let from = |cursor| options.clone().after(cursor).allow_future();
             let mut watch = match client.watch(resume.clone().map_or_else(|| options.clone(), from)).await {
                 Ok(watch) => watch,
-                Err(RequestError::Other(ClerkError::Timeout { .. } | ClerkError::Unavailable(_))) => {
+                Err(ClerkError::Timeout { .. } | ClerkError::Unavailable(_)) => {
                     sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -119,7 +119,7 @@ impl Checker {
                 let next = watch.next().await;
                 match next.ok_or_else(|| (RULE, "the stream has ended without an error".to_owned()))? {
                     Ok(batch) => self.check(batch)?,
-                    Err(RequestError::Compacted { asked, oldest }) => {
+                    Err(ClerkError::Compacted { asked, oldest }) => {
                         self.check_compacted(watch.cursor(), asked, oldest)?;
                         self.positions.replace(None);
                         // Stale reads take turns among the replicas, so one that lags can cause this again and again.

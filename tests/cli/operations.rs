@@ -9,7 +9,7 @@ use quorate::logic::features::OWNERS;
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Select, Txn};
 use quorate::messages::client::Consistency;
-use quorate::node::client::{Pages, RequestError};
+use quorate::node::client::{Pages};
 use quorate::{Client, Error};
 use serde_json::{Value, json};
 
@@ -263,7 +263,7 @@ async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
         if compacts {
             let now = client.get("k08").await.expect("the key is read").expect("it exists").modified;
             assert_eq!(client.compact(now).await, Ok(true));
-            assert!(matches!(selection.next().await, Err(RequestError::Compacted { .. })));
+            assert!(matches!(selection.next().await, Err(Error::Compacted { .. })));
         }
         listed.extend(remaining(&mut pages).await);
         assert_eq!((keys_of(&listed), &listed[8].value[..]), (keys, &b"new"[..]));

@@ -379,8 +379,8 @@ fn up_prints_what_the_tutorial_shows() {
 fn the_other_local_configurations_only_enable_fault_injection_or_jobs() {
     let mut chaos = Config::load(&project_file("config/chaos.toml")).expect("it is good");
     assert!(chaos.chaos.enabled && chaos.mapreduce.enabled);
-    assert_eq!(chaos.http_api.api, HttpApi::Write, "the README goes on to use it");
-    chaos.http_api.api = HttpApi::Off;
+    assert_eq!(chaos.http.api, HttpApi::Write, "the README goes on to use it");
+    chaos.http.api = HttpApi::Off;
     chaos.chaos.enabled = false;
     chaos.mapreduce.enabled = false;
     assert_eq!(chaos, Config::local());

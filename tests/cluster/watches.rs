@@ -20,7 +20,7 @@ use quorate::logic::kv::op::{Changes, Command, Event, Op, OpResult, Range, Recor
 use quorate::messages::admin::{Chaos, ShardStatus};
 use quorate::messages::call::Action;
 use quorate::messages::client::{Answer, Consistency};
-use quorate::node::client::{Batch, Cursor, RequestError, Update, Watch, WatchOptions};
+use quorate::node::client::{Batch, Cursor, Update, Watch, WatchOptions};
 use quorate::{Client, ClientOptions, Error};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -61,16 +61,16 @@ async fn compact(client: &Client, below: Revision) {
     client.write(Command::Compact { below }).await.expect("the revision exists");
 }
 
-async fn next(watch: &mut Watch) -> Result<Batch, RequestError> {
+async fn next(watch: &mut Watch) -> Result<Batch, Error> {
     timeout(TIMEOUT, watch.next()).await.expect("a batch arrives").expect("the watch has not ended")
 }
 
 /// Reads the next batch in another task.
-fn next_later(mut watch: Watch) -> JoinHandle<Result<Batch, RequestError>> {
+fn next_later(mut watch: Watch) -> JoinHandle<Result<Batch, Error>> {
     tokio::spawn(async move { next(&mut watch).await })
 }
 
-async fn revisions(batch: JoinHandle<Result<Batch, RequestError>>) -> Vec<Revision> {
+async fn revisions(batch: JoinHandle<Result<Batch, Error>>) -> Vec<Revision> {
     let batch = batch.await.expect("no panic").expect("the watch goes on");
     batch.events.iter().map(Event::revision).collect()
 }
@@ -115,7 +115,7 @@ async fn a_watch_covers_all_shards_and_continues_from_its_cursor() {
     let refused = client.watch(WatchOptions::prefix("k/").after(one.cursor().clone())).await;
     assert!(refused.expect_err("two shards are missing").to_string().contains("has no revision for shard"));
     let future = WatchOptions::prefix("k/").after("1:9999,2:1,3:1".parse().expect("a cursor"));
-    assert!(matches!(client.watch(future).await, Err(RequestError::FutureRevision { asked: 9999, .. })));
+    assert!(matches!(client.watch(future).await, Err(Error::FutureRevision { asked: 9999, .. })));
     for text in ["", "1:", "x", "1:2,1:3", "1:2+", "1:-2", "1:2:3"] {
         assert!(text.parse::<Cursor>().is_err(), "{text:?}");
     }
@@ -223,7 +223,7 @@ async fn a_lagging_replica_keeps_the_cursor_and_leaves_no_gap_after_a_snapshot()
     // The snapshot may be so early that its history has the event.
     match tokio::join!(next(&mut early), heal).0 {
         Ok(batch) => assert_eq!(batch.events[0].revision(), missed),
-        Err(RequestError::Compacted { asked, oldest }) => assert!(asked == missed && oldest > missed),
+        Err(Error::Compacted { asked, oldest }) => assert!(asked == missed && oldest > missed),
         Err(error) => panic!("{error}"),
     }
     assert_eq!(revisions(late).await, [kept]);
@@ -267,7 +267,7 @@ async fn removing_a_user_or_a_permission_ends_its_watches() {
             put(&admin, "k", "secret").await;
         }
         let ended = watch.await.expect("no panic");
-        assert!(matches!(ended, Err(RequestError::Other(Error::PermissionDenied(_)))), "{name}: {ended:?}");
+        assert!(matches!(ended, Err(Error::PermissionDenied(_))), "{name}: {ended:?}");
     }
 
     let everything = next_later(admin.watch(WatchOptions::prefix("")).await.expect("it starts"));
@@ -303,7 +303,7 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
     assert_eq!((watchers, watch_events), (1, 2 + 64));
     assert_eq!(next(&mut unread).await.expect("the one batch that it had asked for").upto, first);
     assert!(
-        matches!(next(&mut unread).await, Err(RequestError::Compacted { asked, .. }) if asked == first + 1)
+        matches!(next(&mut unread).await, Err(Error::Compacted { asked, .. }) if asked == first + 1)
     );
     assert!(unread.next().await.is_none());
 

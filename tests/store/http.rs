@@ -37,7 +37,7 @@ impl World {
         let mut options = ClusterOptions::new(seed, 3);
         adjust(&mut options);
         options.config.http.address = "n{id}:80".to_owned();
-        options.config.http_api.api = HttpApi::Write;
+        options.config.http.api = HttpApi::Write;
         let cluster = Cluster::start(options);
         cluster.watch().start_oracle();
         let client = cluster.client("client", |_| {}).await.unwrap().with_deadline(60 * SECOND);

@@ -41,7 +41,7 @@ impl World {
         open_port(config);
         config.etcd.progress_interval_ms = Config::default().etcd.progress_interval_ms;
         config.http.address = "n{id}:80".to_owned();
-        config.http_api.api = HttpApi::Write;
+        config.http.api = HttpApi::Write;
         config.history = Config::default().history;
         config.raft = Config::default().raft;
         config.limits = Config::default().limits;

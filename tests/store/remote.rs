@@ -650,9 +650,7 @@ fn two_releases_of_a_program_work_together() {
 
 #[test]
 fn a_handler_can_reply_with_the_errors_of_the_library() {
-    use quorate::client::RequestError;
-
-    type Errors = (quorate::Error, RequestError, Error, quorate::rsm::Error);
+    type Errors = (quorate::Error, Error, quorate::rsm::Error);
 
     #[derive(Message, Serialize, Deserialize)]
     #[rtype(result = "Errors")]
@@ -677,9 +675,9 @@ fn a_handler_can_reply_with_the_errors_of_the_library() {
         let missing = process.client.put_if(&b"\xff"[..], "", 7).await.unwrap_err();
         let nested = quorate::Error::Operation { position: 1, error: Box::new(missing.clone()) };
         let timeout = quorate::Error::Timeout { maybe: true, cause: "no leader".to_owned() };
-        for error in [missing, nested, timeout, quorate::Error::Maybe] {
+        for error in [missing, nested, timeout, quorate::Error::Maybe, quorate::Error::HistoryReplaced] {
             let of_name = Error::NotDelivered(Reason::Store(error.clone()));
-            let errors: Errors = (error.clone(), error.clone().into(), of_name, error.into());
+            let errors: Errors = (error.clone(), of_name, error.into());
             assert_eq!(process.bridge.remote("one").ask(Return(errors.clone())).await, Ok(errors));
         }
     });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::client::{Error, RequestError, Update, WatchOptions};
+use quorate::client::{Error, Update, WatchOptions};
 use quorate::logic::ids::NodeId;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
 use tokio::time::{sleep, timeout};
@@ -65,7 +65,7 @@ fn watches_notice_a_new_cluster_whether_or_not_it_has_reached_their_revision() {
             for _ in 0..new_writes {
                 client.put("k/new", "").await.unwrap();
             }
-            assert_eq!(timeout(MINUTE, watch.next()).await, Ok(Some(Err(RequestError::HistoryReplaced))));
+            assert_eq!(timeout(MINUTE, watch.next()).await, Ok(Some(Err(Error::HistoryReplaced))));
             assert_eq!(timeout(MINUTE, listing.next()).await, Ok(Some(Ok(Update::Reset))));
             assert!(matches!(listing.next().await, Some(Ok(Update::Listed(keys))) if keys[0].key == "k/new"));
             assert_eq!(listing.next().await, Some(Ok(Update::Synced)));
@@ -99,6 +99,6 @@ fn a_watch_takes_no_change_from_the_first_node_of_a_new_cluster() {
             cluster.nodes().into_iter().for_each(|node| hide(node, false));
         };
         let (next, ()) = tokio::join!(biased; timeout(MINUTE, watch.next()), show_others);
-        assert_eq!(next, Ok(Some(Err(RequestError::HistoryReplaced))));
+        assert_eq!(next, Ok(Some(Err(Error::HistoryReplaced))));
     });
 }

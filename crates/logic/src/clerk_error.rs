@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::kv::op::{KvError, Version};
+use crate::kv::op::{KvError, LeaseId, Revision, Version};
 use crate::kv::quoted;
 
 /// Why a call failed. The variants are distinguished by what the caller should do next.
@@ -15,6 +15,7 @@ use crate::kv::quoted;
 /// The error is serializable, so that a remote actor can reply with it.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ClerkError {
     /// The key does not exist, but a version above 0 was expected.
     #[error("no such key: {}", quoted(.key))]
@@ -89,12 +90,46 @@ pub enum ClerkError {
     /// The user lacks the permission for the request, or the cluster rejects the credentials of the client.
     #[error("{0}")]
     PermissionDenied(String),
+    /// The history no longer has this revision. Read the current keys, and continue from their revision.
+    #[error("{}", KvError::Compacted { asked: *.asked, oldest: *.oldest })]
+    Compacted {
+        /// The first revision that the request needs.
+        asked: Revision,
+        /// The oldest revision that such a request can have.
+        oldest: Revision,
+    },
+    /// The shard has not reached this revision.
+    #[error("{}", KvError::FutureRevision { asked: *.asked, current: *.current })]
+    FutureRevision {
+        /// The revision in the request.
+        asked: Revision,
+        /// The revision of the shard.
+        current: Revision,
+    },
+    /// The cluster was emptied or has gone back in time, so the position of a watch refers to other data. Read the
+    /// current keys, and continue from their revision.
+    #[error("the data of the cluster was replaced since the watch began")]
+    HistoryReplaced,
+    /// A lease with the chosen ID exists.
+    #[error("{}", KvError::LeaseExists { lease: *.lease })]
+    LeaseExists {
+        /// The lease.
+        lease: LeaseId,
+    },
 }
 
 impl ClerkError {
     /// Whether the change may have taken effect although the call failed.
     pub fn is_maybe(&self) -> bool {
         matches!(self, ClerkError::Maybe | ClerkError::Timeout { maybe: true, .. })
+    }
+
+    /// Whether the history lacks a revision that the call needs. The caller must start over from the current keys.
+    pub fn is_history_lost(&self) -> bool {
+        matches!(
+            self,
+            ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. } | ClerkError::HistoryReplaced
+        )
     }
 }
 
@@ -109,6 +144,9 @@ impl From<KvError> for ClerkError {
             KvError::SessionExpired | KvError::Duplicate => ClerkError::Maybe,
             KvError::LeaseExpired => ClerkError::LeaseExpired,
             KvError::KeyNotFound { key } => ClerkError::NotFound { key },
+            KvError::Compacted { asked, oldest } => ClerkError::Compacted { asked, oldest },
+            KvError::FutureRevision { asked, current } => ClerkError::FutureRevision { asked, current },
+            KvError::LeaseExists { lease } => ClerkError::LeaseExists { lease },
             error => ClerkError::Invalid(error.to_string()),
         }
     }

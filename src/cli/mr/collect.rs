@@ -25,7 +25,7 @@ use crate::node::mapreduce::overwrite::Replacement;
 
 /// Completes an interrupted `--overwrite` of `output`. This needs no cluster.
 pub(super) fn finish_replacement(output: &str, is_json: bool) -> Result<u8, Failure> {
-    let output = output.strip_prefix("file://").unwrap_or(output);
+    let output = output.trim_prefix("file://");
     let files =
         if is_url(output) { buckets::finish(output)? } else { Replacement::finish(output.as_ref(), warn)? };
     let text = format!("{} in {}", counted(files.len() as u64, "file"), show::field(output));

@@ -94,7 +94,7 @@ impl JobArgs {
 
 /// Parses a job number: `7` or `job-7`.
 fn parse_job(text: &str) -> Result<JobId, Failure> {
-    let number = text.strip_prefix("job-").unwrap_or(text).parse();
+    let number = text.trim_prefix("job-").parse();
     number.map(JobId).map_err(|_| {
         Failure::usage(format!(
             "{text:?} is not a job number; `quorate mr list` shows the numbers of all jobs"

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::CacheUpdate;
 use crate::client::clock::LeaseClock;
-use crate::client::{Cursor, RequestError};
+use crate::client::{Cursor};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, Lifetime, Range, Record, Revision};
@@ -100,7 +100,7 @@ pub(super) struct LocalCopy {
     /// For each shard, the last read whose revision the copy has reached. Empty before the first listing.
     confirmed: BTreeMap<ShardId, Asked>,
     /// The last error with its round, until all shards are confirmed again.
-    pub failure: Option<(u64, RequestError)>,
+    pub failure: Option<(u64, ClerkError)>,
     pub has_ended: bool,
     backlogs: Vec<Weak<Mutex<Backlog>>>,
 }
@@ -121,7 +121,7 @@ impl LocalCopy {
     /// Describes why the copy is not confirmed.
     pub fn cause(&self) -> String {
         match &self.failure {
-            Some((_, RequestError::Other(ClerkError::Timeout { cause, .. }))) => cause.clone(),
+            Some((_, ClerkError::Timeout { cause, .. })) => cause.clone(),
             Some((_, error)) => error.to_string(),
             None => "the cluster has not answered yet".to_owned(),
         }

@@ -13,10 +13,11 @@ use imbl::OrdMap;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::logic::clerk_error::ClerkError;
 use super::copy::Shared;
-use crate::client::errors::detailed_reply;
+use crate::client::kv::reply_in;
 use crate::client::watch::{Seat, may_pass};
-use crate::client::{Client, Cursor, RequestError, unexpected_response};
+use crate::client::{Client, Cursor, unexpected_response};
 use crate::logic::kv::op::{Changes, Op, OpResult, Range, Select};
 use crate::logic::kv::quoted;
 use crate::net::wait::wait_until;
@@ -52,7 +53,7 @@ impl Follower {
         loop {
             let attempt = async {
                 let Err(error) = self.list_and_follow().await;
-                if is_history_lost(&error) { sleep(RETRY_DELAY).await } else { self.pause_after(error).await }
+                if error.is_history_lost() { sleep(RETRY_DELAY).await } else { self.pause_after(error).await }
             };
             tokio::select! {
                 biased;
@@ -62,7 +63,7 @@ impl Follower {
         }
     }
 
-    async fn pause_after(&self, error: RequestError) {
+    async fn pause_after(&self, error: ClerkError) {
         let is_refusal = !may_pass(&error);
         let round = self.shared.ask().round;
         let before = self.shared.update(|copy| copy.failure.replace((round, error.clone())));
@@ -76,18 +77,18 @@ impl Follower {
         sleep(if is_refusal { REFUSAL_DELAY } else { RETRY_DELAY }).await;
     }
 
-    async fn list_and_follow(&self) -> Result<Infallible, RequestError> {
+    async fn list_and_follow(&self) -> Result<Infallible, ClerkError> {
         let shards = self.client.shards_of_range(&Op::Range(self.shared.range.clone())).await?;
         let seats = self.client.take_seats(&shards).await?;
         // While one shard is unavailable, the others are not listed again and again.
-        try_join_all(seats.iter().map(|seat| seat.client.try_read(self.barrier()))).await?;
+        try_join_all(seats.iter().map(|seat| seat.client.read(self.barrier()))).await?;
         self.list(&seats).await?;
         let loops =
             seats.iter().flat_map(|seat| [false, true].map(|confirms| Box::pin(self.follow(seat, confirms))));
         Err(select_all(loops).await.0)
     }
 
-    async fn list(&self, seats: &[Arc<Seat>]) -> Result<(), RequestError> {
+    async fn list(&self, seats: &[Arc<Seat>]) -> Result<(), ClerkError> {
         let asked = self.shared.ask();
         let mut keys = OrdMap::new();
         let mut cursor = Cursor::default();
@@ -108,7 +109,7 @@ impl Follower {
     }
 
     /// Confirms a shard or waits for its changes, until the keys must be listed again.
-    async fn follow(&self, seat: &Seat, confirms: bool) -> RequestError {
+    async fn follow(&self, seat: &Seat, confirms: bool) -> ClerkError {
         loop {
             let outcome = if confirms { self.confirm(seat).await } else { self.fetch(seat, WAIT).await };
             match outcome {
@@ -126,7 +127,7 @@ impl Follower {
     }
 
     /// Brings a shard to the revision of its leader, and waits until that is due again.
-    async fn confirm(&self, seat: &Seat) -> Result<(), RequestError> {
+    async fn confirm(&self, seat: &Seat) -> Result<(), ClerkError> {
         let shared = &self.shared;
         let revision = || shared.copy.read().revision(seat.shard);
         let asked = shared.ask();
@@ -134,10 +135,10 @@ impl Follower {
         // If the first attempt was too impatient for a slow link, the next one is not.
         let has_failed = shared.copy.read().failure.is_some();
         let client = if has_failed { &seat.client } else { &seat.client.with_deadline(PATIENCE) };
-        let current = client.try_read(self.barrier()).await?.revision;
+        let current = client.read(self.barrier()).await?.revision;
         check_continuity(seat)?;
         if current < known {
-            return Err(RequestError::HistoryReplaced);
+            return Err(ClerkError::HistoryReplaced);
         }
         while revision() < current {
             self.fetch(seat, Duration::ZERO).await?;
@@ -150,13 +151,13 @@ impl Follower {
     }
 
     /// Reads the next changes of a shard up to the end of a revision, and applies them.
-    async fn fetch(&self, seat: &Seat, mut wait: Duration) -> Result<(), RequestError> {
+    async fn fetch(&self, seat: &Seat, mut wait: Duration) -> Result<(), ClerkError> {
         let mut changes = Changes::of(&self.shared.range, self.shared.copy.read().revision(seat.shard));
         let mut all = Vec::new();
         loop {
             let read =
                 seat.client.read_action(Op::Changes(Box::new(changes.clone())), wait.as_millis() as u32);
-            let reply = detailed_reply(seat.call(read, wait).await?)?;
+            let reply = reply_in(seat.call(read, wait).await?)?;
             check_continuity(seat)?;
             let OpResult::Changes { events, upto, skip } = reply.result else {
                 return Err(unexpected_response().into());
@@ -173,11 +174,6 @@ impl Follower {
     }
 }
 
-fn check_continuity(seat: &Seat) -> Result<(), RequestError> {
-    if seat.has_gap() { Err(RequestError::HistoryReplaced) } else { Ok(()) }
-}
-
-fn is_history_lost(error: &RequestError) -> bool {
-    use RequestError::{Compacted, FutureRevision, HistoryReplaced};
-    matches!(error, Compacted { .. } | FutureRevision { .. } | HistoryReplaced)
+fn check_continuity(seat: &Seat) -> Result<(), ClerkError> {
+    if seat.has_gap() { Err(ClerkError::HistoryReplaced) } else { Ok(()) }
 }

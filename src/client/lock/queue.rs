@@ -149,7 +149,7 @@ impl Entry {
             created: Revisions { min: 0, max },
             ..Range { max_keys: count, ..range.clone() }.into()
         };
-        let selected = self.client().select_once(&select).await.map_err(ClerkError::from);
+        let selected = self.client().select_once(&select).await;
         let revision = selected.as_ref().map_or(max, |page| page.revision);
         let mut entries = match selected {
             Ok(page) if page.records.len() == count as usize || page.rest.is_none() => page.records,

@@ -9,10 +9,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use crate::logic::clerk_error::ClerkError;
 use super::{RETRY_DELAY, Seat, may_pass};
-use crate::client::errors::detailed_reply;
+use crate::client::kv::reply_in;
 use crate::client::runtime::unavailable;
-use crate::client::{Consistency, RequestError};
+use crate::client::{Consistency};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Op, OpResult, Reply, Revision};
 use crate::net::wait::wait_until;
@@ -31,7 +32,7 @@ pub(super) struct Follower {
 #[derive(Default)]
 struct Mailbox {
     /// The newest outcome that the watch has not taken yet. Only a reply without events is ever overwritten.
-    outcome: Mutex<Option<Result<Reply, RequestError>>>,
+    outcome: Mutex<Option<Result<Reply, ClerkError>>>,
     filled: Notify,
     emptied: Notify,
 }
@@ -60,7 +61,7 @@ impl Follower {
     }
 
     /// Waits for the next outcome, which is the last one if it is an error.
-    pub(super) async fn next(mut self) -> (Follower, Result<Reply, RequestError>) {
+    pub(super) async fn next(mut self) -> (Follower, Result<Reply, ClerkError>) {
         let mailbox = &self.mailbox;
         let take = || mailbox.outcome.lock().take();
         let outcome = tokio::select! {
@@ -106,21 +107,21 @@ async fn poll(
     changes: &Changes,
     wait: Duration,
     was_reached: bool,
-) -> Result<Reply, RequestError> {
+) -> Result<Reply, ClerkError> {
     // A poll that resumes in the middle of a revision returns at once, even from a replica that lacks that revision.
     let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
     loop {
         let op = Op::Changes(Box::new(changes.clone()));
         let read = seat.client.read_action(op, wait.as_millis() as u32);
-        let outcome = seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply);
+        let outcome = seat.call(read, wait).await.and_then(reply_in);
         seat.await_certainty().await;
         match outcome {
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            Ok(_) if seat.is_replaced() => return Err(RequestError::HistoryReplaced),
+            Ok(_) if seat.is_replaced() => return Err(ClerkError::HistoryReplaced),
             Ok(reply)
                 if was_reached && reply.revision < changes.after && has_gone_back(seat, changes).await =>
             {
-                return Err(RequestError::HistoryReplaced);
+                return Err(ClerkError::HistoryReplaced);
             }
             Ok(reply) if is_ahead(&reply) => tokio::time::sleep(RETRY_DELAY).await,
             outcome => return outcome,

@@ -9,9 +9,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 
+use crate::logic::clerk_error::ClerkError;
 use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
 use crate::client::select::Selected;
-use crate::client::{Client, RequestError};
+use crate::client::{Client};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, Range, Record, Revision, Select};
 
@@ -75,7 +76,7 @@ impl Client {
     pub async fn list_and_watch(
         &self,
         options: impl Into<WatchOptions>,
-    ) -> Result<ListAndWatch, RequestError> {
+    ) -> Result<ListAndWatch, ClerkError> {
         let options: WatchOptions = options.into();
         let (seats, cursor) = self.prepare_watch(&options).await?;
         let state = match options.after {
@@ -87,7 +88,7 @@ impl Client {
 }
 
 /// The keys of a range, and then their changes; see [`Client::list_and_watch`]. Like a [`Watch`], it has no queue, and
-/// ends only after an error, which is never [`RequestError::Compacted`] or [`RequestError::HistoryReplaced`].
+/// ends only after an error, which is never [`ClerkError::Compacted`] or [`ClerkError::HistoryReplaced`].
 #[must_use = "a watch does nothing unless it is read"]
 pub struct ListAndWatch {
     options: WatchOptions,
@@ -104,7 +105,7 @@ enum State {
         cursor: Cursor,
         /// The position of the current shard in `seats`.
         seat: usize,
-        page: Running<Result<Selected, RequestError>>,
+        page: Running<Result<Selected, ClerkError>>,
     },
     Listed(Cursor),
     Watching(Box<Watch>),
@@ -118,7 +119,7 @@ impl ListAndWatch {
     }
 
     /// Returns the next update, as the stream does. Dropping the future loses nothing.
-    pub async fn next(&mut self) -> Option<Result<Update, RequestError>> {
+    pub async fn next(&mut self) -> Option<Result<Update, ClerkError>> {
         StreamExt::next(self).await
     }
 
@@ -142,7 +143,7 @@ impl ListAndWatch {
     }
 
     /// Returns the next update, or `None` if there was only a change of the state.
-    fn step(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Update>, RequestError>> {
+    fn step(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Update>, ClerkError>> {
         let update = match &mut self.state {
             State::Starting => {
                 self.seats.iter().for_each(|seat| seat.begin());
@@ -174,19 +175,19 @@ impl ListAndWatch {
 
 /// Repeats the read of a page until it has an answer from a replica that has reached the revision `oldest`, or an error
 /// that will not pass.
-async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selected, RequestError> {
+async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selected, ClerkError> {
     loop {
         let selected = seat.client.select_once(&select).await;
         let is_behind = match &selected {
             Ok(reply) => reply.revision < oldest,
-            Err(error) => matches!(error, RequestError::FutureRevision { .. }),
+            Err(error) => matches!(error, ClerkError::FutureRevision { .. }),
         };
         if seat.is_replaced() || (is_behind && seat.has_gap() && !seat.client.reads_stale()) {
-            return Err(RequestError::HistoryReplaced);
+            return Err(ClerkError::HistoryReplaced);
         }
         match selected {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
-            Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {}
+            Err(error) if may_pass(&error) || matches!(error, ClerkError::FutureRevision { .. }) => {}
             // The other replicas could not continue from there, so the listing would begin again and again.
             Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {}
             outcome => return outcome,
@@ -196,18 +197,18 @@ async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selec
 }
 
 impl Stream for ListAndWatch {
-    type Item = Result<Update, RequestError>;
+    type Item = Result<Update, ClerkError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while !matches!(self.state, State::Ended) {
             match ready!(self.step(context)) {
                 Ok(Some(update)) => return Poll::Ready(Some(Ok(update))),
                 Ok(None) => {}
-                Err(RequestError::Compacted { oldest, .. }) => {
+                Err(ClerkError::Compacted { oldest, .. }) => {
                     self.oldest = self.failed_shard().map(|shard| (shard, oldest));
                     self.state = State::Starting;
                 }
-                Err(RequestError::HistoryReplaced) => {
+                Err(ClerkError::HistoryReplaced) => {
                     self.oldest = None;
                     self.state = State::Starting;
                 }

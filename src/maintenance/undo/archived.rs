@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
+use crate::logic::clerk_error::ClerkError;
 use super::descent::Descent;
 use super::parts::{Deletions, Nearby};
 use super::runs::{Run, Runs};
 use super::sources::{LastChange, read_present};
 use super::{Gap, Plan, Selection, Summary, UndoError, from_history};
-use crate::client::{Client, Moment, RequestError};
+use crate::client::{Client, Moment};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, AuditEntry, Revision, Revisions};
@@ -312,7 +313,7 @@ impl Archived {
                     let page = match reader.next().await {
                         Ok(Some(page)) => page,
                         Ok(None) => break,
-                        Err(RequestError::Compacted { .. }) => {
+                        Err(ClerkError::Compacted { .. }) => {
                             let page = reader.reach().await?;
                             (oldest, since_ms) = (page.oldest, page.since_ms);
                             break;

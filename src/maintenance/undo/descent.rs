@@ -1,7 +1,7 @@
 //! Determines whether a line of an archive contains the past of a given cluster. Keys and revisions are no proof: two
 //! clusters that were filled by the same script have identical keys and revisions.
 
-use crate::client::{Client, RequestError};
+use crate::client::{Client};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditPage, Revision, Revisions};
@@ -26,7 +26,7 @@ fn if_allowed<T>(result: Result<T, ClerkError>) -> Result<Option<T>, ClerkError>
 }
 
 /// Reads a change of any key with this revision.
-async fn page_at(client: &Client, shard: ShardId, revision: Revision) -> Result<AuditPage, RequestError> {
+async fn page_at(client: &Client, shard: ShardId, revision: Revision) -> Result<AuditPage, ClerkError> {
     let revisions = Revisions { min: revision, max: revision };
     let request = Audit { revisions, max_changes: 1, ..Audit::default() };
     let mut reader = client.with_shard(shard).audits(request).await?.remove(0);
@@ -56,8 +56,8 @@ impl Descent {
                 Ok(page) if page.oldest > shard.revision => continue,
                 Ok(page) if page.oldest == shard.revision => page.since_ms.and_then(|it| it.checked_sub(1)),
                 Ok(page) => page.entries.first().and_then(|entry| Some(entry.label.as_ref()?.unix_ms)),
-                Err(RequestError::FutureRevision { .. }) => None,
-                Err(RequestError::Other(ClerkError::PermissionDenied(_))) => break,
+                Err(ClerkError::FutureRevision { .. }) => None,
+                Err(ClerkError::PermissionDenied(_)) => break,
                 Err(error) => return Err(error.into()),
             };
             // The histories differ. That can happen even on the same machines, if all their disks were rolled back.
@@ -93,7 +93,7 @@ impl Descent {
             Ok(page) if page.oldest == oldest && page.entries.is_empty() => {
                 Ok(client.cluster_at(u64::MAX).await?.recovery == 0)
             }
-            Ok(_) | Err(RequestError::FutureRevision { .. }) => Ok(false),
+            Ok(_) | Err(ClerkError::FutureRevision { .. }) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }

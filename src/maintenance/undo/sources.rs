@@ -11,7 +11,7 @@ use super::plan::{Plan, Seen, Step};
 use super::runs::{Run, Runs, is_repeat};
 use super::{Action, Kept};
 use super::{Pattern, Selection, UndoError};
-use crate::client::{Audits, Client, Moment, Pages, RequestError, job_key};
+use crate::client::{Audits, Client, Moment, Pages, job_key};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revision, Revisions};
@@ -174,7 +174,7 @@ pub(super) async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, 
     match reader.next().await {
         Ok(None) => Ok(None),
         Ok(Some(page)) => check_reach(reader, &page).map(|()| Some(page)),
-        Err(RequestError::Compacted { oldest, .. }) => {
+        Err(ClerkError::Compacted { oldest, .. }) => {
             Err(UndoError::RevisionLost { shard: reader.shard, oldest: oldest - 1 })
         }
         Err(error) => Err(UndoError::Cluster(error.into())),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::plan::{Seen, Step};
-use crate::client::{Client, RequestError, unexpected_response};
+use crate::client::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::RECORD_OVERHEAD;
 use crate::logic::kv::op::{Audit, Changes, Compare, Op, OpResult, Range, Revision};
@@ -128,7 +128,7 @@ impl Trail {
         let mut goal = None;
         let mut was_overtaken = false;
         while !self.has_stopped && self.first <= self.last && goal.is_none_or(|goal| self.upto < goal) {
-            match self.client.try_read(Op::Changes(Box::new(request.clone()))).await {
+            match self.client.read(Op::Changes(Box::new(request.clone()))).await {
                 Ok(reply) => {
                     let OpResult::Changes { events, upto, skip } = reply.result else {
                         return Err(unexpected_response());
@@ -140,7 +140,7 @@ impl Trail {
                     self.upto = upto;
                     request.skip = skip;
                 }
-                Err(RequestError::Compacted { oldest, .. }) => {
+                Err(ClerkError::Compacted { oldest, .. }) => {
                     self.upto = oldest - 1;
                     self.gap = self.upto;
                     self.oldest = self.oldest.max(self.upto);
@@ -150,7 +150,7 @@ impl Trail {
                         break;
                     }
                 }
-                Err(RequestError::Other(ClerkError::PermissionDenied(_))) => self.has_stopped = true,
+                Err(ClerkError::PermissionDenied(_)) => self.has_stopped = true,
                 Err(error) => return Err(error.into()),
             }
             request.after = self.upto;

@@ -54,7 +54,7 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
             values.extend(section);
         }
     }
-    let mut config: Config = convert(values.clone().into()).expect("every value was checked alone");
+    let mut config: Config = Value::from(values.clone()).try_into().expect("every value was checked alone");
     home::expand(&mut config, &mut walk);
     rules::check(&config, values, &mut walk);
     if walk.problems.problems.is_empty() {
@@ -270,10 +270,6 @@ fn describe(found: &DeValue<'_>) -> String {
     kind.to_string()
 }
 
-fn convert(values: Value) -> Result<Config, toml::de::Error> {
-    Ok(Config { http_api: values["http"].clone().try_into()?, ..values.try_into()? })
-}
-
 /// Checks one value by deserializing the schema with this value in it. Arrays of the schema have one element.
 fn check_alone(path: &str, value: Value) -> Result<Value, String> {
     // A file can have any number of nodes, so only their own part of the schema is deserialized for them.
@@ -294,7 +290,7 @@ fn check_alone(path: &str, value: Value) -> Result<Value, String> {
     let checked = if of_node.is_some() {
         schema.try_into::<ClusterNode>().map(drop)
     } else {
-        convert(schema).map(drop)
+        schema.try_into::<Config>().map(drop)
     };
     checked.map(|()| value).map_err(|error| error.message().to_string())
 }

@@ -250,7 +250,7 @@ fn is_known(state: &AppState, principal: &Principal) -> bool {
 
 /// Refuses what another web site makes a browser send. The browser would add the password of its user.
 fn check_site(state: &AppState, security: Security, request: &Request) -> Result<(), Error> {
-    if state.shared.config.http_api.api == HttpApi::Off {
+    if state.shared.config.http.api == HttpApi::Off {
         // Not 404, which says that a key does not exist.
         return Err(Error::refused(
             StatusCode::FORBIDDEN,
@@ -268,7 +268,7 @@ fn check_site(state: &AppState, security: Security, request: &Request) -> Result
     // response, and the browser sends no write but a POST without asking first.
     let is_proxied = |origin: &str| {
         let name = origin.split(':').next().unwrap_or_default();
-        state.shared.config.http_api.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+        state.shared.config.http.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
             && host.and_then(|host| host.split_once(':')).is_none_or(|(host, _)| host != name)
             && (request.method() != Method::POST || header(CONTENT_TYPE.as_str()) == Some(JSON))
     };
@@ -298,7 +298,7 @@ impl Call {
     }
 
     fn check_writable(&self) -> Result<(), Error> {
-        if self.state.shared.config.http_api.api == HttpApi::Write {
+        if self.state.shared.config.http.api == HttpApi::Write {
             return Ok(());
         }
         Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::Copy;
-use crate::client::{Batch, RequestError};
+use crate::client::{Batch};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::error::Reason;
@@ -102,7 +102,7 @@ impl<M: StateMachine> Copy<M> {
         Ok(())
     }
 
-    fn follow(&mut self, batch: Result<Batch, RequestError>, ctx: &mut Context<Self>) {
+    fn follow(&mut self, batch: Result<Batch, ClerkError>, ctx: &mut Context<Self>) {
         if let (Ok(batch), Phase::Following { revision, .. }) = (&batch, &mut self.phase)
             && std::mem::replace(revision, batch.revision) != batch.revision
             && batch.events.is_empty()

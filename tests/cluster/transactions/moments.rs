@@ -26,8 +26,8 @@ async fn compact(client: &Client, sharding: Sharding, nodes: &[NodeId]) {
         for node in nodes {
             let past = Op::Select(Box::new(Select { at: revision - 1, ..Select::default() }));
             let is_lost = async || {
-                let outcome = client.reading_from(*node).try_read(past.clone()).await;
-                matches!(outcome, Err(quorate::client::RequestError::Compacted { .. }))
+                let outcome = client.reading_from(*node).read(past.clone()).await;
+                matches!(outcome, Err(quorate::Error::Compacted { .. }))
             };
             wait_until("the compaction", is_lost).await;
         }

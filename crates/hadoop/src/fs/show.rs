@@ -176,7 +176,7 @@ fn list_directory(shell: &mut Shell<'_>, entry: &Entry) -> Outcome {
 }
 
 fn describe(shell: &mut Shell<'_>, Entry { shown, path, .. }: &Entry) -> Outcome {
-    let shown = shown.strip_prefix("./").unwrap_or(shown);
+    let shown = shown.trim_prefix("./");
     if shell.has("-C") {
         return shell.out.line(shown);
     }

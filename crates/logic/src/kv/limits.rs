@@ -270,7 +270,7 @@ impl Limits {
         if let Some((start, end)) = op.bounds() {
             // A range that starts or ends right after a key has a bound that is one byte longer than the key.
             for bound in [start, end] {
-                self.check_key(bound.strip_suffix(b"\0").unwrap_or(bound))?;
+                self.check_key(bound.trim_suffix(b"\0"))?;
             }
         } else {
             self.check_key(op.key())?;

@@ -18,7 +18,7 @@ use super::super::format::{Block, Change, LATE_MS, Point, ShardPoint};
 use super::super::names::{Name, Position, Span};
 use super::leases::Leases;
 use super::outbox::{Taken, new_spool};
-use crate::client::{Client, RequestError, unexpected_response};
+use crate::client::{Client, unexpected_response};
 use crate::logic::access::Roster;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
@@ -97,7 +97,7 @@ pub(super) async fn has_history(client: &Client, point: &[ShardPoint]) -> Result
         let request = Audit { revisions, max_changes: 1, ..Audit::default() };
         let mut reader = client.with_shard(ShardId(shard)).audits(request).await?.remove(0);
         let page = match reader.next().await {
-            Err(RequestError::FutureRevision { .. }) => return Ok(false),
+            Err(ClerkError::FutureRevision { .. }) => return Ok(false),
             page => page?.expect("a reader has a first page"),
         };
         let found_ms = page.entries.first().and_then(|entry| Some(entry.label.as_ref()?.unix_ms));
@@ -274,7 +274,7 @@ impl Collector {
                     Ok(None) => return Ok(true),
                     Ok(Some(page)) if page.oldest <= part.after => page,
                     Ok(Some(_))
-                    | Err(RequestError::Compacted { .. } | RequestError::FutureRevision { .. }) => {
+                    | Err(ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. }) => {
                         return Ok(false);
                     }
                     Err(error) => return Err(ArchiveError::Cluster(error.into())),

@@ -17,7 +17,7 @@ use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::json_of_name;
 use crate::client::{
-    Compare, Lifetime, Op, OpResult, Range, Relation, RequestError, Revision, Revisions, ShardId, Target,
+    Compare, Lifetime, Op, OpResult, Range, Relation, Revision, Revisions, ShardId, Target,
     Txn, without_position,
 };
 use crate::logic::clerk_error::ClerkError;
@@ -203,19 +203,17 @@ impl Call {
                     round.rest.extend(read.page.next.map(go_on));
                     round.reads.push(read);
                 }
-                Err(RequestError::Compacted { .. }) => round.failures.push((asked.shard, lost())),
-                Err(error) => match ClerkError::from(error) {
-                    error @ (ClerkError::PermissionDenied(_) | ClerkError::Invalid(_)) => {
-                        return Err(error.into());
-                    }
-                    error => round.failures.push((asked.shard, error.into())),
-                },
+                Err(ClerkError::Compacted { .. }) => round.failures.push((asked.shard, lost())),
+                Err(
+                    error @ (ClerkError::PermissionDenied(_) | ClerkError::Invalid(_) | ClerkError::FutureRevision { .. }),
+                ) => return Err(error.into()),
+                Err(error) => round.failures.push((asked.shard, error.into())),
             }
         }
         Ok(round)
     }
 
-    async fn read_page(&self, asked: Rest, request: &Audit) -> Result<Read, RequestError> {
+    async fn read_page(&self, asked: Rest, request: &Audit) -> Result<Read, ClerkError> {
         let request = Audit { revisions: asked.revisions, skip: asked.skip, ..request.clone() };
         let mut reader = self.client.with_shard(asked.shard).audits(request).await?.swap_remove(0);
         let page = reader.next().await?.expect("there is a first page");

@@ -6,7 +6,6 @@ use axum::http::header::WWW_AUTHENTICATE;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::client::RequestError;
 use crate::client::named::name_is_taken;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::limits::Exceeded;
@@ -61,8 +60,8 @@ fn status_of(error: &ClerkError) -> StatusCode {
         ClerkError::LeaseExpired | ClerkError::LockLost { .. } => StatusCode::CONFLICT,
         ClerkError::Operation { error, .. } => status_of(error),
         ClerkError::Invalid(_) if *error == name_is_taken() => StatusCode::UNPROCESSABLE_ENTITY,
-        ClerkError::Invalid(_) => StatusCode::BAD_REQUEST,
         ClerkError::PermissionDenied(_) => StatusCode::FORBIDDEN,
+        _ => StatusCode::BAD_REQUEST,
     }
 }
 
@@ -82,15 +81,16 @@ impl From<ClerkError> for Error {
     }
 }
 
-impl From<RequestError> for Error {
-    fn from(error: RequestError) -> Error {
+impl Error {
+    /// Converts the error of a call that follows the history, and can start over.
+    pub(super) fn of_watch(error: ClerkError) -> Error {
         let cause = match error {
-            RequestError::Compacted { asked, oldest } => {
+            ClerkError::Compacted { asked, oldest } => {
                 format!("the watch needs revision {asked}, but the history begins at revision {oldest}")
             }
-            RequestError::HistoryReplaced => error.to_string(),
-            RequestError::FutureRevision { .. } => format!("{error}, so this cluster has not sent that ID"),
-            error => return ClerkError::from(error).into(),
+            ClerkError::HistoryReplaced => error.to_string(),
+            ClerkError::FutureRevision { .. } => format!("{error}, so this cluster has not sent that ID"),
+            error => return error.into(),
         };
         Error::refused(
             StatusCode::GONE,

@@ -6,10 +6,11 @@ use axum::response::{IntoResponse, Response};
 use memchr::memmem::Finder;
 use serde_json::json;
 
+use crate::logic::clerk_error::ClerkError;
 use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::json_of_name;
-use crate::client::{Range, RequestError};
+use crate::client::{Range};
 
 /// A request ends after this many names or bytes of names, or with this many matches.
 const MAX_SEARCHED: u64 = 50_000;
@@ -49,7 +50,7 @@ impl Call {
                 Ok(Some(records)) => records,
                 Ok(None) => break None,
                 // The first page's revision has been compacted. The next request continues at a newer revision.
-                Err(RequestError::Compacted { .. }) if last.is_some() => break last,
+                Err(ClerkError::Compacted { .. }) if last.is_some() => break last,
                 Err(error) => return Err(error.into()),
             };
             for record in records {

@@ -136,13 +136,13 @@ impl Call {
             options = options.after(position.cursor.clone());
         }
         let source = if parameters.flag("initial")? {
-            Source::Listed(Box::new(self.client.list_and_watch(options).await?))
+            Source::Listed(Box::new(self.client.list_and_watch(options).await.map_err(Error::of_watch)?))
         } else {
-            let watch = self.client.watch(options).await?;
+            let watch = self.client.watch(options).await.map_err(Error::of_watch)?;
             // A status tells of a cursor that is too old. After an error event, a browser would try again forever.
             for (shard, after) in watch.cursor().revisions().filter(|_| position.is_some()) {
                 let first = Changes { max_bytes: 1, ..Changes::of(&range, after) };
-                self.client.with_shard(shard).try_read(Op::Changes(Box::new(first))).await?;
+                self.client.with_shard(shard).read(Op::Changes(Box::new(first))).await.map_err(Error::of_watch)?;
             }
             Source::Changes(Box::new(watch))
         };
@@ -270,7 +270,7 @@ impl Events {
                     self.checked_at = Instant::now();
                     self.confirmed = Some(confirmed.map_err(|error| unconfirmed(&error.to_string()))?);
                 }
-                update = self.source.next() => return Ok(Some(update?)),
+                update = self.source.next() => return update.map(Some).map_err(Error::of_watch),
                 () = sleep_until(deadline) => return Err(unconfirmed("a shard does not answer").into()),
             }
         }

@@ -97,7 +97,7 @@ impl Call {
         let limit = 4 * self.state.shared.config.limits.max_txn_bytes;
         let name = "four times limits.max_txn_bytes; split the transaction, or raise that setting";
         let (body, mut memory) = self.receive(body, limit, name).await?;
-        let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+        let text = body.trim_prefix("\u{feff}".as_bytes());
         if !text.trim_ascii_start().starts_with(b"{") {
             return Err(Error::usage("a transaction is a JSON object with `compare`, `then` and `else`"));
         }
