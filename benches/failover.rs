@@ -19,8 +19,8 @@ use common::{Cluster, Reserved};
 use etcd::Etcd;
 use futures_util::future::join_all;
 use quorate::Client;
+use quorate::internal::messages::admin::{ActorStatus, Chaos};
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::{ActorStatus, Chaos};
 
 const ROUNDS: usize = 20;
 /// Writes in flight within this time after a fault are measured.

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use common::Cluster;
 use common::writers::Writers;
 use quorate::Client;
+use quorate::internal::logic::kv::op::Op;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
 
 const CONFIG: &str = "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n";
 const CLIENTS: usize = 16;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use common::Cluster;
 use futures_util::future::join_all;
 use quorate::Client;
-use quorate::node::client::WatchOptions;
+use quorate::client::WatchOptions;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 

@@ -43,7 +43,7 @@
 //! | `simulation` | [`sim`], and tokio's `test-util` | yes |
 //! | `cli` | the program `quorate`, and [`job`] | yes |
 //! | `object-store` | backups and inputs of MapReduce in S3, Google Cloud, Azure and HTTP | no |
-//! | `internal-docs` | the inner layers in this documentation | no |
+//! | `internal-docs` | the hidden module with the inner layers in this documentation | no |
 //!
 //! # Embed a node
 //!
@@ -121,7 +121,7 @@
 //!
 //! * [`logic`]: pure state machines. No actors, sockets, files, clocks or threads.
 //! * `encoding`: turns values of the user into bytes, and checks that they return unchanged.
-//! * [`messages`]: the messages between actors and between processes, and how they are encoded.
+//! * `messages`: the messages between actors and between processes, and how they are encoded.
 //! * [`net`]: connections between processes, and message routing to actors on other nodes.
 //! * `storage`: the write-ahead log and snapshots, on a real or a simulated disk.
 //! * [`mapreduce`]: reads, sorts, merges and writes the data of MapReduce jobs, and runs their functions.
@@ -130,11 +130,13 @@
 //! * [`rsm`]: state machines of the user, whose log is in the store. It uses the client.
 //! * [`remote`]: messages between the actors of the user, whose names are in the store. It uses the client.
 //! * [`node`]: configuration, and the assembly of a node.
-//! * `maintenance`: backups, undo, imports and repairs. Its public parts have their paths in [`node`].
+//! * `maintenance`: backups, undo, imports and repairs.
 //! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
 //! * `cli`: the commands of the `quorate` binary.
 //! * [`job`]: MapReduce jobs of the user, whose programs have the command line of `quorate mr run`.
+//!
+//! Quorate's own tests and its Python package reach the inner layers through a hidden module, which promises nothing.
 
 // The layers have private items that only the layers above them use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
@@ -142,22 +144,23 @@
 #[macro_use(mutant)]
 extern crate quorate_logic;
 
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod actors;
+mod actors;
 #[cfg(feature = "cli")]
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod cli;
+mod cli;
 pub mod client;
 mod encoding;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub mod internal;
 #[cfg(feature = "cli")]
 pub mod job;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod launcher;
+mod launcher;
 pub mod logic;
 #[cfg(feature = "server")]
 mod maintenance;
-pub mod messages;
+#[cfg(feature = "server")]
+pub mod mapreduce;
+mod messages;
 pub mod net;
 #[cfg(feature = "server")]
 pub mod node;
@@ -167,12 +170,7 @@ pub mod rsm;
 pub mod sim;
 
 pub use client::{Client, ClientOptions};
-pub use logic::clerk_error::ClerkError as Error;
-#[cfg(feature = "mutants")]
-pub use quorate_logic::mutants;
-#[cfg(feature = "server")]
 #[doc(inline)]
-pub use quorate_mapreduce as mapreduce;
+pub use logic::clerk_error::ClerkError as Error;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use quorate_storage as storage;
+use quorate_storage as storage;

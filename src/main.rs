@@ -31,5 +31,5 @@ fn main() -> ExitCode {
         use_built_in_name_services();
     }
     quorate::node::assembly::set_collector(allocator::collect);
-    quorate::cli::main()
+    quorate::internal::cli::main()
 }

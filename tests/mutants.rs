@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate::mutants::{ALL, Mutant};
+use quorate::internal::logic::mutants::{ALL, Mutant};
 
 /// A suite that takes longer is stopped. It has no result, because the machine may only be busy.
 const TIMEOUT: Duration = Duration::from_secs(300);

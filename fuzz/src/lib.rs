@@ -7,22 +7,22 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate::logic::access::Access;
-use quorate::logic::etcd_fuzz;
-use quorate::logic::features::NEWEST;
+use quorate::internal::logic::access::Access;
+use quorate::internal::logic::etcd::fuzz as etcd_fuzz;
+use quorate::internal::logic::features::NEWEST;
+use quorate::internal::logic::kv::op::{Command, LogCommand, Op, Outcome};
+use quorate::internal::logic::kv::{Limits, Machine, Restorer};
+use quorate::internal::logic::raft::entry::{SnapshotMark, SnapshotMeta};
+use quorate::internal::logic::raft::membership::Membership;
+use quorate::internal::messages::client::{Answer, Request, RequestBody, Response, ServerError};
+use quorate::internal::messages::encoding;
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::codec::Codec;
+use quorate::internal::net::fuzz::admit_request;
+use quorate::internal::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};
-use quorate::logic::kv::op::{Command, LogCommand, Op, Outcome};
-use quorate::logic::kv::{Limits, Machine, Restorer};
-use quorate::logic::raft::entry::{SnapshotMark, SnapshotMeta};
-use quorate::logic::raft::membership::Membership;
 use quorate::logic::verify::Operation;
-use quorate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
-use quorate::messages::encoding;
-use quorate::messages::wire::Packet;
-use quorate::net::admit_request;
-use quorate::net::codec::Codec;
 use quorate::node::config::Config;
-use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 use seeds::values::Values;
 
 /// A body.
@@ -74,7 +74,7 @@ pub fn stream(data: &[u8]) {
 
 /// What arrives on a connection between remote actors, in pieces; the first byte says how long they are.
 pub fn remote_frames(data: &[u8]) {
-    quorate::remote::fuzz(data);
+    quorate::internal::remote::frame::fuzz(data);
 }
 
 /// The inside of a frame: any message. What is understood is written as it is read.
@@ -284,17 +284,19 @@ pub fn etcd_snapshot(data: &[u8]) {
     let mut padded = data.to_vec();
     padded.resize(data.len().next_multiple_of(512), 0);
     for file in [data, &padded] {
-        if let Err(failure) = quorate::node::import::verify_snapshot(std::io::Cursor::new(file)) {
+        if let Err(failure) =
+            quorate::internal::maintenance::import::verify_snapshot(std::io::Cursor::new(file))
+        {
             assert!(!failure.message.starts_with("cannot read"), "it reads outside the file: {failure}");
         }
     }
-    quorate::node::takeover_fuzz::database(&padded);
+    quorate::internal::maintenance::takeover::fuzz::database(&padded);
 }
 
 /// A segment of etcd's log, as it is, and as the data of records with valid checksums.
 pub fn etcd_log(data: &[u8]) {
-    quorate::node::takeover_fuzz::log(data);
-    quorate::node::takeover_fuzz::log(&etcd_segment(data));
+    quorate::internal::maintenance::takeover::fuzz::log(data);
+    quorate::internal::maintenance::takeover::fuzz::log(&etcd_segment(data));
 }
 
 /// Returns a segment of etcd's log. In `records`, each has a byte for its kind, one for its length, and its data.
@@ -318,7 +320,7 @@ pub fn etcd_segment(mut records: &[u8]) -> Vec<u8> {
 
 /// A configuration file of etcd.
 pub fn etcd_yaml(data: &[u8]) {
-    if let Err(failure) = quorate::cli::check_etcd_file(&String::from_utf8_lossy(data)) {
+    if let Err(failure) = quorate::internal::cli::check_etcd_file(&String::from_utf8_lossy(data)) {
         assert!(!failure.message.is_empty(), "a refusal says why");
     }
 }
@@ -334,14 +336,14 @@ pub fn config(data: &[u8]) {
 /// The words of a command line, one a line: keys, values, durations, leases, addresses.
 pub fn arguments(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Err(why) = quorate::cli::check_words(text.lines()) {
+    if let Err(why) = quorate::internal::cli::check_words(text.lines()) {
         assert!(!why.is_empty(), "a refusal says why");
     }
 }
 
 /// The lines of `quorate batch`.
 pub fn batch(data: &[u8]) {
-    if let Err(problems) = quorate::cli::parse_batch(&String::from_utf8_lossy(data)) {
+    if let Err(problems) = quorate::internal::cli::parse_batch(&String::from_utf8_lossy(data)) {
         assert!(!problems.is_empty(), "a refusal says why");
     }
 }

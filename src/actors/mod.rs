@@ -26,18 +26,10 @@ pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod cluster;
 #[cfg(feature = "server")]
-pub(crate) mod common;
+pub mod common;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
 #[cfg(feature = "server")]
 pub mod mapreduce;
 #[cfg(feature = "server")]
 pub(crate) mod shard;
-
-// The public paths. Code in this crate imports the modules from where they are.
-#[cfg(feature = "server")]
-pub use self::{
-    cluster::{admin, controller, host, host_state},
-    common::{background, caller, clock, listener, store, timings},
-    shard::{applier, kv_server, log_space, observer, raft_peer, replica, restore, snapshots, store_size},
-};

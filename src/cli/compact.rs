@@ -83,7 +83,7 @@ async fn compact_shards(client: &Client, moment: &Moment) -> Result<(bool, Strin
     let mut lines = Vec::new();
     for (&shard, &below) in moment {
         let compacted = client.with_shard(shard).compact(below).await.map_err(|error| {
-            let failure = Failure::from(ClerkError::from(error));
+            let failure = Failure::from(error);
             if !has_compacted {
                 return failure;
             }

@@ -242,7 +242,7 @@ async fn selection_of(
         }
     }
     if revisions.is_empty() {
-        return Err(unexpected_response().into());
+        return Err(unexpected_response());
     }
     // Add the deletion's times. Otherwise `undo` would mistake a nearby deletion in another shard for a part of this
     // deletion that the command omits.
@@ -257,16 +257,12 @@ async fn selection_of(
     Ok((Selection { request, revisions, ..Selection::default() }, leased))
 }
 
-async fn first_change(
-    client: &Client,
-    range: &Range,
-    after: Revision,
-) -> Result<Option<Record>, ClerkError> {
+async fn first_change(client: &Client, range: &Range, after: Revision) -> Result<Option<Record>, ClerkError> {
     let mut request = Changes { max_bytes: 1, ..Changes::of(range, after) };
     loop {
         let reply = client.read(Op::Changes(Box::new(request.clone()))).await?;
         let OpResult::Changes { events, upto, skip } = reply.result else {
-            return Err(unexpected_response().into());
+            return Err(unexpected_response());
         };
         if !events.is_empty() || upto >= reply.revision {
             return Ok(events.into_iter().next().map(|event| event.record));

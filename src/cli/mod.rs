@@ -323,8 +323,8 @@ fn wants_json() -> bool {
 /// The text that the program would print instead of running the command: a usage error, help or version.
 ///
 /// ```
-/// assert!(quorate::cli::check_words(["put", "k", "v", "--ttl", "30s"]).is_ok());
-/// assert!(quorate::cli::check_words(["put", "k", "v", "--ttl", "30"]).is_err());
+/// assert!(quorate::internal::cli::check_words(["put", "k", "v", "--ttl", "30s"]).is_ok());
+/// assert!(quorate::internal::cli::check_words(["put", "k", "v", "--ttl", "30"]).is_err());
 /// ```
 pub fn check_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
     parse("quorate".into(), words.into_iter().map(OsString::from))

@@ -11,7 +11,7 @@ use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
 use super::revisions::Point;
 use super::text::{self, Keep, escape};
-use crate::client::{Client};
+use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Order, Range, Record, Select};

@@ -318,7 +318,7 @@ mod tests {
     use clap::{Args as _, ValueEnum};
 
     use super::*;
-    use crate::sim::Fault;
+    use crate::sim::faults::Fault;
 
     #[test]
     fn the_help_lists_all_faults() {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
-use crate::logic::clerk_error::ClerkError;
 use super::cluster::ClusterArgs;
 use super::output::{Output, printable_json};
 use super::process_tree::exit_code;
@@ -16,6 +15,7 @@ use super::text::{self, Keep, escape, parse_ttl};
 use crate::client::{Batch, Client, Cursor, Source, Update, WatchOptions};
 use crate::launcher::end_with_parent;
 use crate::launcher::tether::Tether;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Event, Record};
 use crate::node::exit::{self, Failure};
 

@@ -17,6 +17,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn status(&self, node: impl Into<Option<NodeId>>) -> Result<NodeStatus, ClerkError> {
         match self.admin(node.into(), AdminRequest::Status).await? {
             AdminReply::Status(status) => Ok(status),
@@ -28,6 +29,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn tree(&self, node: impl Into<Option<NodeId>>) -> Result<ActorStatus, ClerkError> {
         match self.admin(node.into(), AdminRequest::Tree).await? {
             AdminReply::Tree(tree) => Ok(tree),
@@ -57,6 +59,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn transfer_leader(&self, to: impl Into<Option<NodeId>>) -> Result<(), ClerkError> {
         self.admin(None, AdminRequest::TransferLeader { to: to.into() }).await.map(drop)
     }
@@ -66,6 +69,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn cluster(&self) -> Result<ClusterMap, ClerkError> {
         self.cluster_map(AdminRequest::Cluster).await
     }
@@ -86,6 +90,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the map is no longer kept.
+    #[doc(hidden)]
     pub async fn cluster_at(&self, number: u64) -> Result<ClusterMap, ClerkError> {
         self.cluster_map(AdminRequest::ClusterAt { number }).await
     }
@@ -95,6 +100,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the change is not possible.
+    #[doc(hidden)]
     pub async fn change_cluster(&self, change: ClusterChange) -> Result<ClusterMap, ClerkError> {
         self.cluster_map(AdminRequest::ChangeCluster(change)).await
     }
@@ -147,6 +153,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the copy no longer exists.
+    #[doc(hidden)]
     pub async fn read_copy(
         &self,
         node: NodeId,

@@ -175,9 +175,7 @@ impl Cache {
             match &copy.failure {
                 _ if copy.has_confirmed(round) => Some(Ok(())),
                 _ if copy.has_ended => Some(Err(unavailable("the client was closed"))),
-                Some((failed, error)) if *failed >= round && !may_pass(error) => {
-                    Some(Err(error.clone().into()))
-                }
+                Some((failed, error)) if *failed >= round && !may_pass(error) => Some(Err(error.clone())),
                 _ => None,
             }
         };

@@ -101,7 +101,7 @@ impl Audits {
             return Ok(None);
         }
         let reply = self.client.read(Op::Audit(Box::new(self.request.clone()))).await?;
-        let OpResult::Audit(page) = reply.result else { return Err(unexpected_response().into()) };
+        let OpResult::Audit(page) = reply.result else { return Err(unexpected_response()) };
         self.revision = reply.revision;
         match page.next {
             Some(next) => (self.request.revisions.max, self.request.skip) = next,

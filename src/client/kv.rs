@@ -8,12 +8,13 @@ use super::lock::OwnQueues;
 use super::{Client, Fence, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{KvError, 
-    Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
+use crate::logic::kv::op::{
+    Command, Compare, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn,
+    Version,
 };
 use crate::messages::call::Action;
-use crate::messages::client::Answer;
 use crate::messages::clerk::Renew;
+use crate::messages::client::Answer;
 
 /// A lease. Its keys are deleted when it is not renewed in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -375,9 +376,9 @@ pub(super) fn reply_in(answer: Answer) -> Result<Reply, ClerkError> {
         Answer::Kv(reply) => Ok(reply),
         // A caller reacts to these in the same way, whichever operation of a transaction has met them.
         Answer::Rejected(error) => Err(match error.cause() {
-            cause @ (KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. }) => {
-                cause.clone().into()
-            }
+            cause @ (KvError::Compacted { .. }
+            | KvError::FutureRevision { .. }
+            | KvError::LeaseExists { .. }) => cause.clone().into(),
             _ => error.into(),
         }),
         Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(unexpected_response()),

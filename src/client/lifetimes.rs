@@ -42,7 +42,7 @@ impl Client {
     pub async fn grant_lease_with_id(&self, id: LeaseId, ttl: Duration) -> Result<Lease, ClerkError> {
         self.check_shard_of(id).await?;
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        Ok(lease(self.write(Command::GrantWithId { lease: id, ttl_ms }).await?)?)
+        lease(self.write(Command::GrantWithId { lease: id, ttl_ms }).await?)
     }
 
     /// Returns the state of a lease, or `None` if it has ended or never existed.

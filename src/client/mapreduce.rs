@@ -80,6 +80,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`job`](Self::job).
+    #[doc(hidden)]
     pub async fn job_history(&self, job: JobId) -> Result<Vec<(u64, JobEvent)>, ClerkError> {
         let mut history = Vec::new();
         loop {
@@ -107,6 +108,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`job`](Self::job).
+    #[doc(hidden)]
     pub async fn job_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Form), ClerkError> {
         self.job_named_parts(job).await.map(|(parts, naming)| (parts, naming.form))
     }
@@ -115,7 +117,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`job`](Self::job).
-    pub async fn job_named_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Naming), ClerkError> {
+    pub(crate) async fn job_named_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Naming), ClerkError> {
         match self.mapreduce(MapReduceRequest::Parts { job }).await? {
             MapReduceReply::Parts { parts, form } => Ok((parts, form.into())),
             MapReduceReply::NamedParts { parts, naming } => Ok((parts, naming)),
@@ -127,6 +129,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn job_part_missing(&self, work: Work, why: impl Into<String>) -> Result<(), ClerkError> {
         self.mapreduce(MapReduceRequest::Missing { work, why: why.into() }).await.map(drop)
     }
@@ -135,6 +138,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`job`](Self::job).
+    #[doc(hidden)]
     pub async fn job_collected(&self, job: JobId) -> Result<(), ClerkError> {
         self.mapreduce(MapReduceRequest::Collected { job }).await.map(drop)
     }

@@ -218,7 +218,9 @@ pub use crate::{
         Changes, Command, Compare, Event, KvError, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Order,
         Range, Record, Relation, Renewal, Reply, Revision, Revisions, Select, Target, Txn, Version,
     },
+    messages::admin::Chaos,
     messages::client::Consistency,
+    messages::mapreduce::{JobSummary, WorkerSummary},
 };
 
 /// The options of a client.
@@ -497,6 +499,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
+    #[doc(hidden)]
     pub async fn call(&self, action: Action) -> Result<Answer, ClerkError> {
         match (&self.request_name, action) {
             (Some(name), Action::Write(command)) => Box::pin(self.write_named(name, command)).await,

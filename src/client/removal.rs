@@ -113,11 +113,11 @@ impl Client {
     pub async fn compact(&self, below: Revision) -> Result<bool, ClerkError> {
         if self.shard.is_none() && !self.sharding().await?.is_single() {
             let text = "each shard has revisions of its own; choose one with `--shard N`";
-            return Err(ClerkError::Invalid(text.to_owned()).into());
+            return Err(ClerkError::Invalid(text.to_owned()));
         }
         match self.write(Command::Compact { below }).await?.result {
             OpResult::Compacted(was_longer) => Ok(was_longer),
-            _ => Err(unexpected_response().into()),
+            _ => Err(unexpected_response()),
         }
     }
 }

@@ -40,7 +40,7 @@ impl Client {
         let moment = &self.moment_of(&select.range).await?;
         let count = |shard| async move {
             let count = self.with_shard(shard).select_once(&at_moment(select, moment, shard)).await?.count;
-            count.ok_or_else(|| unexpected_response())
+            count.ok_or_else(unexpected_response)
         };
         join_all(shards.into_iter().map(count)).await.into_iter().sum()
     }
@@ -49,7 +49,7 @@ impl Client {
     /// `select.range` apply to each request. For `count` and `count_only`, use [`count`](Self::count).
     ///
     /// ```no_run
-    /// use quorate::logic::kv::op::{Range, Select};
+    /// use quorate::client::{Range, Select};
     ///
     /// # async fn demo(client: quorate::Client) -> Result<(), quorate::Error> {
     /// let backwards = Select { reverse: true, ..Range::prefix("log/").into() };
@@ -101,7 +101,7 @@ impl Client {
     pub(super) async fn select_once(&self, select: &Select) -> Result<Selected, ClerkError> {
         let Reply { revision, result } = self.read(Op::Select(Box::new(select.clone()))).await?;
         let OpResult::Selected { records, more, count } = result else {
-            return Err(unexpected_response().into());
+            return Err(unexpected_response());
         };
         let at = if select.at == 0 { revision } else { select.at };
         let rest = if more { rest_after(Select { at, ..select.clone() }, &records) } else { None };

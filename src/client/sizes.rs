@@ -155,7 +155,7 @@ impl Tally {
                     pages = select(&rest);
                     continue;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             };
             for record in &records {
                 let of_text = || str::from_utf8(&record.value).ok()?.parse::<u32>().ok().map(u64::from);

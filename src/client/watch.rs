@@ -242,7 +242,7 @@ impl Watch {
     /// Advances the cursor by a reply. Returns its batch, unless that is of no interest.
     fn accept(&mut self, shard: ShardId, reply: Reply) -> Result<Option<Batch>, ClerkError> {
         let OpResult::Changes { events, upto, skip } = reply.result else {
-            return Err(unexpected_response().into());
+            return Err(unexpected_response());
         };
         let ends_a_part = skip == 0 && self.cursor.position(shard).is_some_and(|(_, skip)| skip > 0);
         self.cursor.set(shard, upto, skip);

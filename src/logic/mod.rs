@@ -1,29 +1,29 @@
 //! Pure state machines: they make decisions without I/O.
 //!
 //! This module only re-exports them. Most are in the crate [`quorate_logic`], whose documentation gives the reading
-//! order and the rules for all. The others are:
-//!
-//! * `etcd`: translates etcd's API to the operations of the store. It is in the crate `quorate-etcd`.
-//! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
-//! * [`restart`]: restart intensity and back-off.
+//! order and the rules for all. Those of the etcd port are in `quorate-etcd`, and those of MapReduce in
+//! `quorate-mapreduce`.
 
-#[doc(inline)]
-pub use actix_supervision::restart;
+pub(crate) use actix_supervision::restart;
 #[cfg(feature = "server")]
 pub(crate) use quorate_etcd::logic as etcd;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use quorate_etcd::logic::fuzz as etcd_fuzz;
-#[cfg(feature = "mutants")]
-#[doc(no_inline)]
-pub use quorate_logic::mutants;
-#[doc(no_inline)]
-pub use quorate_logic::{
-    access, capacity, clerk_error, cluster, features, founding, hex, ids, kv, messagepack, raft, requests,
-    verify,
+pub(crate) use quorate_logic::{
+    access, capacity, clerk_error, clients, cluster, comparison, divergence, features, founding, health, hex,
+    integrity, invariants, is_default, leadership, messagepack, notation, raft, requests, terminal,
+    until_multiple, watch, watermark,
 };
-#[doc(hidden)]
-pub use quorate_logic::{clients, comparison, health, integrity, notation, terminal, watch, watermark};
-pub(crate) use quorate_logic::{divergence, invariants, is_default, leadership, until_multiple};
-#[doc(inline)]
-pub use quorate_mapreduce::logic as mapreduce;
+#[doc(no_inline)]
+pub use quorate_logic::{ids, kv, verify};
+
+/// The description of a MapReduce job.
+pub mod mapreduce {
+    #[doc(inline)]
+    pub use quorate_mapreduce::logic::job;
+    pub(crate) use quorate_mapreduce::logic::*;
+    #[doc(no_inline)]
+    pub use quorate_mapreduce::logic::{
+        coordinator::JobStatus, key_fields::KeyField, naming::Codec, order::KeyOrder, partition::Partitioner,
+        partition::Partitioning, problems::FileProblems, record::JobId, record::WorkerId,
+        shipped::ShippedFiles, split::FileRange, split::Split, text::Encoding,
+    };
+}

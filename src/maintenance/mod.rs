@@ -16,5 +16,5 @@ pub mod recover;
 mod revisions;
 pub(crate) mod salvage;
 pub(crate) mod spool;
-pub(crate) mod takeover;
+pub mod takeover;
 pub(crate) mod undo;

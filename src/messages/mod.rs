@@ -32,16 +32,13 @@
 pub mod admin;
 #[cfg(feature = "server")]
 pub(crate) mod backup;
-#[doc(hidden)]
 pub mod call;
 pub(crate) mod clerk;
 pub mod client;
 pub(crate) mod decoded;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod encoding;
 #[cfg(feature = "server")]
 pub(crate) mod host;
-#[doc(hidden)]
 pub mod integrity;
 #[cfg(feature = "server")]
 pub(crate) mod lagging;
@@ -50,12 +47,10 @@ pub mod mapreduce;
 pub(crate) mod monitor;
 #[cfg(feature = "server")]
 pub(crate) mod reads;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard;
 #[cfg(feature = "server")]
 pub(crate) mod shuffle;
 #[cfg(feature = "server")]
 pub(crate) mod transactions;
 mod tree;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod wire;

@@ -3,9 +3,9 @@
 //! This module contains plain values and futures, no actors. A supervised actor owns a listener, a link or a connection
 //! by spawning its future, and stops it by dropping that future.
 //!
-//! Begin reading at [`connection`], which runs one connection. Below it are the byte streams ([`transport`], [`tls`],
-//! [`memory`]), the frames ([`codec`]) and the send queue ([`Outbound`]). [`link`] and [`listener`] open connections,
-//! with the handshake of [`opening`].
+//! Begin reading at `connection`, which runs one connection. Below it are the byte streams ([`transport`], [`tls`],
+//! [`memory`]), the frames (`codec`) and the send queue (`Outbound`). `link` and `listener` open connections,
+//! with the handshake of `opening`.
 //!
 //! Two groups build on this transport. `server` is a node's side of a connection: who may connect, what a client may
 //! ask, and which actor gets each packet. `etcd` is the port for clients of etcd.
@@ -24,26 +24,20 @@
 
 pub(crate) mod absence;
 pub(crate) mod backoff;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod codec;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod connection;
+pub(crate) mod codec;
+pub(crate) mod connection;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes prepare data directories"))]
 pub(crate) mod exchange;
-pub mod faults;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod handshake;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod link;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod listener;
-mod log_limiter;
+pub(crate) mod faults;
+pub(crate) mod handshake;
+pub(crate) mod link;
+pub(crate) mod listener;
+pub(crate) mod log_limiter;
 pub mod memory;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod opening;
-mod outbound;
+pub(crate) mod opening;
+pub(crate) mod outbound;
 pub(crate) mod peer_urls;
 pub(crate) mod server;
 mod settings;
@@ -58,11 +52,6 @@ mod writer;
 #[cfg(feature = "server")]
 pub(crate) mod wrong_port;
 
-pub use log_limiter::LogLimiter;
-pub use outbound::{Outbound, OutboundStats, SendError};
-// The public paths. Code in this crate imports the modules from where they are.
-#[doc(hidden)]
-pub use server::fuzz::admit_request;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use server::{router, serve};
+pub(crate) use log_limiter::LogLimiter;
+pub(crate) use outbound::{Outbound, SendError};
 pub use settings::NetSettings;

@@ -55,13 +55,14 @@ use super::transport::{Acceptor, Arrival, BoxFuture, Incoming, Security, Stream,
 use crate::logic::integrity::CertificateStatus;
 
 /// The DNS name in the certificates of all nodes.
+#[doc(hidden)]
 pub const NODE_NAME: &str = "node.quorate.internal";
 /// The file with the CA certificate, in the certificate directory of a node.
-pub const CA_FILE: &str = "ca.crt";
+pub(crate) const CA_FILE: &str = "ca.crt";
 /// The file with the node's certificate.
-pub const CERTIFICATE_FILE: &str = "tls.crt";
+pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";
 /// The file with the node's private key.
-pub const KEY_FILE: &str = "tls.key";
+pub(crate) const KEY_FILE: &str = "tls.key";
 
 /// The minimum time between two checks whether the files have changed.
 const RELOAD: Duration = Duration::from_secs(1);
@@ -84,8 +85,8 @@ pub struct TlsTransport {
 }
 
 impl TlsTransport {
-    /// Creates the transport of a node. `directory` contains the PEM files [`CA_FILE`], [`CERTIFICATE_FILE`] and
-    /// [`KEY_FILE`].
+    /// Creates the transport of a node. `directory` contains the PEM files `ca.crt`, `tls.crt` and
+    /// `tls.key`.
     ///
     /// # Errors
     /// When a file cannot be read, the key does not match the certificate, or other nodes would reject the certificate
@@ -629,7 +630,7 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 ///
 /// # Panics
 /// When the operating system provides no random numbers.
-pub fn random_secret() -> [u8; 32] {
+pub(crate) fn random_secret() -> [u8; 32] {
     generate(&SystemRandom::new()).expect("the operating system provides random numbers").expose()
 }
 

@@ -125,6 +125,7 @@ impl Node {
     ///
     /// # Panics
     /// As for [`Node::start`].
+    #[doc(hidden)]
     pub async fn start_in(
         environment: &dyn Environment,
         config: &Config,
@@ -290,6 +291,7 @@ impl Node {
     }
 
     /// The faults that are injected into its links to other nodes. Links to nodes that join later are added.
+    #[doc(hidden)]
     pub fn link_faults(&self) -> PeerLinkFaults {
         self.shared.link_faults.clone()
     }

@@ -38,13 +38,13 @@ use crate::net::etcd::{Entrance, HttpRules};
 use crate::net::tls::{PeerFiles, TlsRules};
 
 /// The built-in configuration: three nodes on this machine. `quorate up` uses it without `--config`.
-pub const LOCAL_TOML: &str = include_str!("../../config/local.toml");
+pub(crate) const LOCAL_TOML: &str = include_str!("../../config/local.toml");
 
 /// The size limit of a configuration file. A thousand nodes need a tenth of it.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The placeholder for the node id in `node.data_dir`, `listen.address`, `http.address` and `etcd.address`.
-pub const ID_PLACEHOLDER: &str = "{id}";
+pub(crate) const ID_PLACEHOLDER: &str = "{id}";
 
 /// The placeholder for the host of a node in `etcd.client_url`.
 pub(crate) const HOST_PLACEHOLDER: &str = "{host}";
@@ -87,6 +87,7 @@ pub struct Config {
     pub chaos: ChaosConfig,
     pub launcher: LauncherConfig,
     #[serde(skip)]
+    #[doc(hidden)]
     pub internal: InternalConfig,
     /// What the operator should know about the file, although it is valid. One sentence each.
     #[serde(skip)]
@@ -424,6 +425,7 @@ pub struct LauncherConfig {
 /// Values without a key: the defaults suit every cluster. Tests change them to reach limits with little data.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct InternalConfig {
     /// The highest feature level that the node supports. Tests of upgrades set a lower one.
     pub level: Level,
@@ -494,16 +496,19 @@ impl Config {
     }
 
     /// Whether there is a key with this path, such as `limits.max_key_bytes`.
+    #[doc(hidden)]
     pub fn has_key(path: &str) -> bool {
         path.split_once('.').and_then(|(section, key)| text::SCHEMA.get(section)?.get(key)).is_some()
     }
 
     /// Returns the entry of a node, if there is one.
+    #[doc(hidden)]
     pub fn cluster_node(&self, id: NodeId) -> Option<&ClusterNode> {
         self.cluster.nodes.iter().find(|node| node.id == id)
     }
 
     /// Returns the replica groups with which the cluster is created.
+    #[doc(hidden)]
     pub fn founding_groups(&self) -> Groups {
         founding_groups(self.cluster.shards, self.cluster.nodes.iter().map(|node| (node.id, node.group)))
     }

@@ -2,22 +2,18 @@
 //!
 //! In reading order:
 //!
-//! * [`config`]: every key, its unit and its default. [`security`]: certificates and tokens. [`exit`]: exit codes.
+//! * [`config`]: every key, its unit and its default. `security`: certificates and tokens. [`exit`]: exit codes.
 //!   `text_input`: reads the text files that people write.
-//! * `platform`: the [`environment`] of a node, with its data directory, its resources and its threads.
+//! * `platform`: the `environment` of a node, with its data directory, its resources and its threads.
 //! * [`assembly`]: builds the supervision tree of a node, and stops it.
-//! * `process`: [`run`] runs one node as a process, [`join`] adds it to a running cluster, [`logging`] writes its log.
-//! * `monitoring`: the [`cluster_status`] of all nodes, and the problems that follow from it.
+//! * `process`: `run` runs one node as a process, `join` adds it to a running cluster, `logging` writes its log.
+//! * `monitoring`: the `cluster_status` of all nodes, and the problems that follow from it.
 //! * `http`: the HTTP port, with metrics, health checks, the web pages and the API for keys.
 //! * `mapreduce`: the coordinator and the worker of a node, a [`worker`] in its own process, and [`collect`], which
 //!   fetches the output of a job.
 //! * `etcd`: the port for clients of etcd.
 //! * `reverting`: which keys an undo may set back. `remedies`: explains the errors of the client to an operator.
 //! * `migration`: converts a data directory of the first release.
-//!
-//! The tools that operate on the data of a cluster are a layer above, but have their public paths here: [`backup`] and
-//! restore; [`check`], which verifies a data directory; [`recover`], for a cluster that has lost its majority; and
-//! [`import`], which moves the data of etcd into a cluster.
 //!
 //! The layers below do not know the configuration. This layer passes limits, timeouts, threads and policies to them.
 //!
@@ -35,21 +31,7 @@ pub(crate) mod platform;
 pub(crate) mod process;
 pub(crate) mod remedies;
 pub(crate) mod reverting;
-pub mod security;
+pub(crate) mod security;
 pub(crate) mod text_input;
 
-// The public paths. Code in this crate imports the modules from where they are.
 pub use self::mapreduce::{collect, worker};
-pub use self::monitoring::cluster_status;
-pub use self::platform::environment;
-pub use self::process::{join, logging, run};
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use self::{
-    platform::{identity, resources},
-    process::background_writer,
-};
-#[doc(hidden)]
-pub use crate::maintenance::takeover::fuzz as takeover_fuzz;
-pub use crate::maintenance::{backup, check, import, recover};
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use crate::{client, launcher};

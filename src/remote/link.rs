@@ -1,10 +1,10 @@
 //! Finds the providers of an outbox, and dials one of them, or all if the outbox is balanced.
 
-use std::mem::DropGuard;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;

@@ -74,8 +74,8 @@ mod bridge;
 mod error;
 mod expose;
 mod fences;
-#[doc(hidden)]
-pub mod frame;
+#[allow(missing_docs, reason = "only tests and fuzz targets reach it")]
+pub(crate) mod frame;
 mod handle;
 mod inbound;
 #[cfg(feature = "cli")]
@@ -95,13 +95,13 @@ mod task;
 mod tests;
 mod threads;
 mod ticket;
-#[doc(hidden)]
-pub mod tls;
+#[allow(missing_docs, reason = "only tests and fuzz targets reach it")]
+pub(crate) mod tls;
 mod triage;
 mod value;
 mod view;
-#[doc(hidden)]
-pub mod wire;
+#[allow(missing_docs, reason = "only tests and fuzz targets reach it")]
+pub(crate) mod wire;
 
 use actix::Message;
 use serde::Serialize;
@@ -110,8 +110,6 @@ use serde::de::DeserializeOwned;
 pub use self::bridge::{Bridge, BridgeOptions};
 pub use self::error::{Error, Reason};
 pub use self::expose::Exposed;
-#[doc(hidden)]
-pub use self::frame::fuzz;
 pub use self::handle::{Monitor, Presence, Remote};
 pub use self::members::{Member, Members};
 pub use self::singleton::Singleton;

@@ -1,8 +1,8 @@
 //! A name that this process provides: its actor, and the callers that are connected to it.
 
-use std::mem::DropGuard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::frame::{Failure, Hello};
 use super::inbound::FAREWELL_TIMEOUT;
 use super::names::{Folder, Name, is_short_lived};
 use super::routes::Target;
-use super::task::{Signal};
+use super::task::Signal;
 use crate::client::{Client, LeaseId, Range, Revision};
 use crate::logic::clerk_error::ClerkError;
 use crate::net::LogLimiter;

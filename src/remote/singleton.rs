@@ -9,9 +9,9 @@
 //! Children stop in reverse order. So at a shutdown the callers finish, the actor handles its mailbox, and only then
 //! is the lock released. All this waits for the turn of the singleton, because later children may need the actor.
 
-use std::mem::DropGuard;
 use std::fmt;
 use std::future::pending;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

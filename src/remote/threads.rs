@@ -4,8 +4,8 @@
 //! takes many turns, and fails if each waits for a handler that blocks. So once the thread has been blocked, new
 //! connections run on a thread of their own.
 
-use std::mem::DropGuard;
 use std::future::pending;
+use std::mem::DropGuard;
 use std::panic::resume_unwind;
 use std::pin::pin;
 use std::rc::Rc;

@@ -13,7 +13,7 @@
 mod drills;
 mod losses;
 mod operator;
-pub(super) mod scripts;
+pub(crate) mod scripts;
 mod site;
 mod survey;
 mod writes;

@@ -5,7 +5,7 @@
 //! * [`TestCluster`] is the cluster that the test gets: its clients, its nodes, and their faults.
 //! * [`Process`] is your program on a host of its own, which can be killed, paused and cut off.
 //!
-//! The other items of this module test Quorate itself. The `internal-docs` feature shows them.
+//! The rest of this module is private, and tests Quorate itself.
 
 // The simulation runs the production code: state machines, actors, supervision, connections, log and snapshots. Only
 // its `Environment` is simulated: time, randomness, network, disks and background threads.
@@ -28,47 +28,36 @@
 // Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads.
 
 mod archive;
-#[doc(hidden)]
-pub mod chain;
+pub(crate) mod chain;
 mod clocks;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod cluster;
-mod coverage;
+pub(crate) mod cluster;
+pub(crate) mod coverage;
 mod damage;
 mod deploy;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod disk;
-#[doc(hidden)]
-pub mod etcd;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod faults;
-#[doc(hidden)]
-pub mod handlers;
+pub(crate) mod disk;
+pub(crate) mod etcd;
+pub(crate) mod faults;
+pub(crate) mod handlers;
 mod health;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod invariants;
+pub(crate) mod invariants;
 mod journal;
 mod ledger;
 mod limits;
 mod liveness;
 mod logs;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod machine;
-mod members;
-#[doc(hidden)]
-pub mod messaging;
+pub(crate) mod machine;
+pub(crate) mod members;
+pub(crate) mod messaging;
 mod mistakes;
 mod mixed;
 mod neighbours;
-mod nemesis;
+pub(crate) mod nemesis;
 mod oracle;
 mod origin;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod panics;
+pub(crate) mod panics;
 mod past;
 mod port_readers;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod process;
+pub(crate) mod process;
 mod program;
 mod remote;
 mod reshard;
@@ -76,29 +65,23 @@ mod restores;
 mod returns;
 mod rights;
 mod rollbacks;
-mod run;
-mod scenario;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod shard_view;
+pub(crate) mod run;
+pub(crate) mod scenario;
+pub(crate) mod shard_view;
 mod shards;
 mod simulation;
 mod slowness;
 mod state_machines;
 mod stop;
 mod test_cluster;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod timeline;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod trace;
+pub(crate) mod timeline;
+pub(crate) mod trace;
 mod transactors;
 mod upgrades;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod watch;
-#[doc(hidden)]
-pub mod watch_delay;
+pub(crate) mod watch;
+pub(crate) mod watch_delay;
 mod watchers;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod workload;
+pub(crate) mod workload;
 mod zones;
 
 use std::sync::Arc;
@@ -106,33 +89,21 @@ use std::sync::Arc;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use cluster::{Cluster, ClusterOptions};
-#[doc(hidden)]
-pub use coverage::Coverage;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use faults::{Fault, Faults};
-#[doc(hidden)]
-pub use members::scripts::MemberScript;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use nemesis::Nemesis;
+pub(crate) use coverage::Coverage;
+pub(crate) use faults::Faults;
 pub use program::Process;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use run::{Outcome, RunPlan, run};
-#[doc(hidden)]
-pub use scenario::Scenario;
+pub(crate) use run::{Outcome, RunPlan};
+pub(crate) use scenario::Scenario;
 pub use simulation::Simulation;
 pub use stop::stop_requested;
 pub use test_cluster::TestCluster;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use watch::{Violation, Watch};
 
 /// Runs a scenario in virtual time: whenever no task can run, the clock jumps to the next timer. Returns the result
 /// of the scenario after dropping everything that it started. Meanwhile, `fastrand` has a fixed seed on this thread.
 ///
 /// # Panics
 /// If called within a tokio runtime, or if the scenario panics.
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+#[doc(hidden)]
 pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
     simulate_on(paused_builder(), scenario)
 }

@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::run::Broken;
 use super::watch::Watch;
 use super::watchers::RULE;
-use crate::client::{Client};
+use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, Order, Range, Revision, Select, Txn};

@@ -63,7 +63,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// Executes a run; see [`run`](super::run()).
+    /// Executes a run; see [`run`](super::run::run).
     pub fn run(self, plan: &RunPlan) -> Outcome {
         let outcome = catch_unwind(AssertUnwindSafe(|| self.simulate(plan))).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();

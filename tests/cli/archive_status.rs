@@ -241,7 +241,7 @@ async fn the_record_is_no_key_of_a_user_and_does_not_use_a_restored_cluster() {
     follower.stop();
     let client = copy.client().await;
     let is_unused = async || {
-        use quorate::logic::kv::op::{Op, OpResult};
+        use quorate::internal::logic::kv::op::{Op, OpResult};
         let reply = client.read(Op::LoadStatus).await.expect("it is read");
         matches!(reply.result, OpResult::LoadStatus(status) if status.unused)
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::wait::wait_until;
 use common::{Cluster, signal};
-use quorate::node::client::{Leader, Observer};
+use quorate::client::{Leader, Observer};
 use quorate::{Client, Error};
 use tokio::time::timeout;
 

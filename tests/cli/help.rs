@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::process::Command;
 
-use quorate::cli::{GROUPS, OTHER_NAMES, check_words, definition, rewrite};
-use quorate::logic::features::{FIRST, Level, NEWEST};
+use quorate::internal::cli::{GROUPS, OTHER_NAMES, check_words, definition, rewrite};
+use quorate::internal::logic::features::{FIRST, Level, NEWEST};
 
 fn read(page: &str) -> String {
     std::fs::read_to_string(common::project_file(page)).expect("the page exists")

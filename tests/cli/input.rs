@@ -6,9 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use common::{Certificates, Cluster, Outcome, Reserved, feed, quorate};
+use quorate::internal::node::identity::DataDir;
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
-use quorate::node::identity::DataDir;
 use serde_json::Value;
 
 const SMALL: &str = "[storage]\nsegment_bytes = \"1M\"\n";

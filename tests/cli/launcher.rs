@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use actix_supervision::restart::RestartPolicy;
+use quorate::internal::launcher::{Console, Launcher, Notice, Order, Outcome, Settings};
 use quorate::logic::ids::NodeId;
-use quorate::logic::restart::RestartPolicy;
-use quorate::node::launcher::{Console, Launcher, Notice, Order, Outcome, Settings};
 use tokio::sync::mpsc;
 
 /// Sends everything that is written to the console to a channel.

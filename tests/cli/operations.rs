@@ -5,11 +5,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use common::{Cluster, quorate, run};
-use quorate::logic::features::OWNERS;
+use quorate::client::Pages;
+use quorate::internal::logic::features::OWNERS;
+use quorate::internal::logic::kv::op::{
+    Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Select, Txn,
+};
+use quorate::internal::messages::client::Consistency;
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Select, Txn};
-use quorate::messages::client::Consistency;
-use quorate::node::client::{Pages};
 use quorate::{Client, Error};
 use serde_json::{Value, json};
 

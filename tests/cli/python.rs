@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use common::wait::wait_until;
 use common::{Certificates, Cluster, project_file, quorate, run};
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::cluster::ClusterChange;
 
 use super::election::Running;
 use super::examples::python_client;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::sim::{RunPlan, run};
+use quorate::internal::sim::{RunPlan, run};
 
 /// Another process has other memory addresses and another environment, which must not influence the run.
 #[test]

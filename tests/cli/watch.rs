@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use common::{Cluster, quorate, run};
-use quorate::logic::kv::op::{Command, Op};
+use quorate::internal::logic::kv::op::{Command, Op};
 use serde_json::Value;
 
 #[tokio::test]

@@ -14,9 +14,9 @@ use common::writers::Writers;
 use common::{Cluster, project_file};
 use futures_util::stream::{StreamExt, iter};
 use quorate::Client;
-use quorate::logic::features::OWNERS;
+use quorate::internal::logic::features::OWNERS;
+use quorate::internal::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 
 use super::members::quorate;
 
@@ -92,7 +92,7 @@ async fn records(client: &Client) -> Vec<Record> {
     all
 }
 
-fn lease_of(record: &Record) -> Option<quorate::logic::kv::op::LeaseId> {
+fn lease_of(record: &Record) -> Option<quorate::internal::logic::kv::op::LeaseId> {
     if let Lifetime::Lease(lease) = record.lifetime { Some(lease) } else { None }
 }
 
@@ -102,7 +102,7 @@ async fn versions_revisions_and_leases_are_restored_with_any_number_of_shards() 
     let file = dir.path().join("all.backup");
     let file = file.to_str().expect("UTF-8");
     let old = Cluster::start_sharded(2, &[1], "").await;
-    let (client, sharding) = (old.client().await, quorate::logic::kv::Sharding::new(2));
+    let (client, sharding) = (old.client().await, quorate::internal::logic::kv::Sharding::new(2));
     let mut leases = BTreeMap::new();
     for shard in sharding.all() {
         let grant = client.with_shard(shard).write(Command::Grant { ttl_ms: 3_600_000, window: 0 }).await;
@@ -165,7 +165,7 @@ async fn a_cluster_of_an_earlier_level_writes_a_backup_that_its_release_can_read
         .expect("the backup succeeds");
     let saved = std::fs::read(file).expect("the file exists");
     assert!(saved.starts_with(b"quorate backup 1\n"));
-    assert_eq!(quorate::node::backup::verify(&saved[..]).expect("it is valid"), 3);
+    assert_eq!(quorate::internal::maintenance::backup::verify(&saved[..]).expect("it is valid"), 3);
 }
 
 /// A node keeps a limited number of copies for backups, and a node that is down must not delay each shard.
@@ -252,14 +252,16 @@ async fn an_interrupted_restore_can_be_repeated() {
     tokio::select! {
         biased;
         () = interrupt.notified() => {}
-        ended = quorate::node::backup::restore(&client, &file, &progress) => panic!("{ended:?}"),
+        ended = quorate::internal::maintenance::backup::restore(&client, &file, &progress) => panic!("{ended:?}"),
     }
     let early = client.with_deadline(Duration::from_millis(300)).get("saved/00000500").await;
     early.expect_err("no client is served before the end");
     use std::io::Seek;
     (&file).rewind().expect("a file");
     assert_eq!(
-        quorate::node::backup::restore(&client, &file, &|_| {}).await.expect("the restore succeeds"),
+        quorate::internal::maintenance::backup::restore(&client, &file, &|_| {})
+            .await
+            .expect("the restore succeeds"),
         20_000
     );
     assert_eq!(
@@ -339,7 +341,12 @@ async fn a_backup_of_a_cluster_that_is_half_restored_warns() {
     let file = dir.path().join("half.backup");
     let whole = std::fs::read(project_file("tests/cluster/format-1.backup")).expect("the file exists");
     let half = Cluster::start(1, "");
-    let cut = quorate::node::backup::restore(&half.client().await, &whole[..whole.len() - 1], &|_| {}).await;
+    let cut = quorate::internal::maintenance::backup::restore(
+        &half.client().await,
+        &whole[..whole.len() - 1],
+        &|_| {},
+    )
+    .await;
     cut.expect_err("the last part is incomplete");
     for (cluster, command, result, warning) in [
         (&half, "backup", "saved 3 keys", "a restore to this cluster has not finished"),

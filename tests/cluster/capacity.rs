@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use common::wait::wait_until;
 use common::{Cluster, tail};
-use quorate::logic::kv::op::Op;
-use quorate::messages::wire::Packet;
-use quorate::net::handshake::client_hello;
+use quorate::internal::logic::kv::op::Op;
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::handshake::client_hello;
 use quorate::{Client, Error};
 
 use crate::raw_connection::RawConnection;

@@ -10,9 +10,9 @@ use common::writers::Writers;
 use common::{Cluster, tail};
 
 use quorate::Client;
-use quorate::logic::health::Disk;
+use quorate::internal::logic::health::Disk;
+use quorate::internal::messages::admin::Chaos;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::Chaos;
 
 /// With small segments the log soon needs a new file, which is when it notices a full disk.
 const CONFIG: &str = r#"

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use common::wait::{wait_until, with_details};
 use common::writers::Writers;
 use common::{Cluster, tail};
-use quorate::logic::kv::op::{Lifetime, Op, Range};
+use quorate::internal::logic::kv::op::{Lifetime, Op, Range};
 
 #[tokio::test]
 async fn many_keys_expire_at_once_while_other_clients_write() {

@@ -11,8 +11,8 @@ use common::{Cluster, Reserved};
 use self::proxy::Proxy;
 use futures_util::future::join_all;
 use quorate::Client;
+use quorate::internal::messages::admin::{ActorStatus, Chaos, ShardStatus};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::messages::admin::{ActorStatus, Chaos, ShardStatus};
 
 const CONFIG: &str = r#"
 [chaos]

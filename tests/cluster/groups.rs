@@ -17,7 +17,7 @@ use common::recorder::Recorder;
 use common::wait::{wait_until, with_details};
 use common::{Cluster, tail};
 use quorate::Client;
-use quorate::logic::cluster::ClusterMap;
+use quorate::internal::logic::cluster::ClusterMap;
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
 
 use super::members::{quorate, retry_command};

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use common::writers::Writers;
 use common::{Cluster, Reserved, quorate, run};
 use quorate::Client;
+use quorate::internal::messages::admin::ShardStatus;
+use quorate::internal::messages::admin::{AdminReply, AdminRequest};
+use quorate::internal::messages::call::Action;
+use quorate::internal::messages::client::Answer;
 use quorate::logic::ids::NodeId;
 use quorate::logic::ids::ShardId;
-use quorate::messages::admin::ShardStatus;
-use quorate::messages::admin::{AdminReply, AdminRequest};
-use quorate::messages::call::Action;
-use quorate::messages::client::Answer;
 
 use crate::members::Machine;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use common::wait::{wait_for, wait_until, with_details};
 use common::{Cluster, Reserved, quorate, run};
-use quorate::logic::cluster::ClusterChange;
-use quorate::logic::hex;
-use quorate::logic::kv::op::{Compare, Lifetime, Op, Range, Txn};
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::hex;
+use quorate::internal::logic::kv::op::{Compare, Lifetime, Op, Range, Txn};
 use quorate::net::transport::Transport;
 use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};

@@ -16,8 +16,8 @@ use common::skip::skip_without;
 use common::wait::{wait_for, wait_until, with_details};
 use common::writers::Writers;
 use common::{Cluster, Reserved, binary, tail};
+use quorate::internal::messages::admin::NodeStatus;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::NodeStatus;
 use quorate::{Client, ClientOptions};
 
 use super::random_faults::{self, Run};

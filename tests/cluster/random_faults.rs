@@ -15,10 +15,10 @@ use common::recorder::{Recorder, perform};
 use common::skip::skip_without;
 use common::{Cluster, tail};
 
+use quorate::internal::logic::kv::op::{Command, Op, OpResult, Reply};
+use quorate::internal::messages::client::Consistency;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Command, Op, OpResult, Reply};
 use quorate::logic::verify::{self, Answer, Operation, Report};
-use quorate::messages::client::Consistency;
 use quorate::{Client, ClientOptions};
 
 /// Allows any number of restarts. Small segments and logs make full disks noticeable and snapshots frequent. The

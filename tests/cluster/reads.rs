@@ -3,10 +3,10 @@
 use common::Cluster;
 use common::wait::wait_until;
 use futures_util::future::try_join_all;
-use quorate::logic::features::REPLICAS;
-use quorate::logic::kv::op::{Op, Order, Range, Select};
-use quorate::messages::client::{Consistency, Request, RequestBody, Response, ServerError};
-use quorate::messages::wire::Packet;
+use quorate::internal::logic::features::REPLICAS;
+use quorate::internal::logic::kv::op::{Op, Order, Range, Select};
+use quorate::internal::messages::client::{Consistency, Request, RequestBody, Response, ServerError};
+use quorate::internal::messages::wire::Packet;
 
 use crate::raw_connection::{RawConnection, SHARD, encode};
 

@@ -8,9 +8,9 @@ use common::wait::{wait_for, wait_until};
 use common::{Certificates, Cluster, quorate, run};
 use futures_util::future::{BoxFuture, try_join_all};
 use quorate::client::{Op, WatchOptions};
+use quorate::internal::node::security::client_transport;
 use quorate::logic::ids::NodeId;
 use quorate::net::transport::{Acceptor, Stream, TcpTransport, Transport};
-use quorate::node::security::client_transport;
 use quorate::{Client, ClientOptions, Error};
 
 const RELAY: NodeId = NodeId(1);

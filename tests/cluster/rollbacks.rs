@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use common::{Cluster, Reserved, quorate, run};
+use quorate::internal::logic::kv::Sharding;
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::Sharding;
 use quorate::{Client, ClientOptions};
 
 use crate::healing::{add_spare, files, roll_back, save_volume};

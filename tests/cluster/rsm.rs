@@ -14,8 +14,8 @@ use common::wait::{wait_for, wait_until};
 use common::{Cluster, quorate, run, signal};
 use futures_util::future::join_all;
 use quorate::client::Range;
+use quorate::internal::sim::chain::{self, Answer, Call, Chain, Request};
 use quorate::rsm::{Error, Reason, Replicated};
-use quorate::sim::chain::{self, Answer, Call, Chain, Request};
 use quorate::{Client, ClientOptions};
 use tokio::time::sleep;
 
@@ -185,7 +185,7 @@ async fn a_user_needs_the_right_to_the_keys_of_a_machine() {
     })
     .await;
 
-    let removal = quorate::logic::cluster::ClusterChange::RemoveUser { name: "reader".into() };
+    let removal = quorate::internal::logic::cluster::ClusterChange::RemoveUser { name: "reader".into() };
     admin.change_cluster(removal).await.expect("the user is removed");
     writer.submit(51).await.expect("the role allows it");
     let stopped = wait_for("the copy to stop", async || reader.query_stale(|_| ()).await.err()).await;

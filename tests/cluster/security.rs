@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use common::wait::wait_for;
 use common::{Certificates, Cluster, Reserved, binary, cluster_id};
-use quorate::logic::access::{Access, Token, User};
-use quorate::logic::clerk_error::ClerkError;
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::access::{Access, Token, User};
+use quorate::internal::logic::clerk_error::ClerkError;
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::kv::op::Range;
+use quorate::internal::messages::wire::{Hello, Packet};
+use quorate::internal::net::codec::Codec;
+use quorate::internal::net::handshake::client_hello;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Range;
-use quorate::messages::wire::{Hello, Packet};
-use quorate::net::codec::Codec;
-use quorate::net::handshake::client_hello;
 use quorate::net::memory::MemoryNetwork;
 use quorate::net::tls::{NODE_NAME, TlsTransport};
 use quorate::{Client, ClientOptions};
@@ -288,7 +288,8 @@ async fn a_user_can_do_only_what_the_role_allows() {
     // The token does not allow the user to act as a node.
     let hello = encode(&Packet::Hello(Hello { token, ..client_hello("") }));
     let request =
-        [hello, encode(&raft_packet(2, 1, quorate::logic::raft::message::Message::TimeoutNow))].concat();
+        [hello, encode(&raft_packet(2, 1, quorate::internal::logic::raft::message::Message::TimeoutNow))]
+            .concat();
     let response =
         Stranger::Tls(None).exchange(&cluster.addresses[0], certificates.authority(), &request).await;
     let response = String::from_utf8_lossy(&response);

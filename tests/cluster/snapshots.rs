@@ -9,9 +9,9 @@ use common::wait::wait_until;
 use common::writers::Writers;
 
 use quorate::Client;
+use quorate::internal::logic::kv::op::Op;
+use quorate::internal::messages::admin::ShardStatus;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
-use quorate::messages::admin::ShardStatus;
 
 /// Takes a snapshot after every 256 KiB of log and writes it slowly, in small chunks, so that kills hit one in
 /// progress.

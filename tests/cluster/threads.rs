@@ -5,11 +5,11 @@ use std::time::Duration;
 use common::Reserved;
 
 use futures_util::future::join_all;
+use quorate::internal::node::environment::OperatingSystem;
 use quorate::logic::ids::NodeId;
 use quorate::net::transport::TcpTransport;
 use quorate::node::assembly::Node;
 use quorate::node::config::{ClusterNode, Config};
-use quorate::node::environment::OperatingSystem;
 use quorate::{Client, ClientOptions};
 
 /// Returns the number of arbiters in this process. No other test of this program starts one.

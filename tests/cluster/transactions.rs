@@ -12,8 +12,8 @@ use std::time::Duration;
 use common::{Certificates, Cluster};
 use futures_util::future::join_all;
 use quorate::client::{Compare, Lifetime, NodeId, Op, OpResult, Range, ShardId, Sharding, Txn};
-use quorate::logic::features::{NEWEST, REPLICAS};
-use quorate::messages::admin::ShardStatus;
+use quorate::internal::logic::features::{NEWEST, REPLICAS};
+use quorate::internal::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions, Error};
 
 /// Only a failing test waits this long.

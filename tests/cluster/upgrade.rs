@@ -7,7 +7,7 @@ use common::recorder::Recorder;
 use common::wait::{wait_for, wait_until, with_details};
 use common::writers::Writers;
 use common::{Cluster, tail};
-use quorate::logic::features::{FIRST, NEWEST};
+use quorate::internal::logic::features::{FIRST, NEWEST};
 use quorate::logic::ids::NodeId;
 
 use super::members::quorate;

@@ -13,14 +13,16 @@ use common::Cluster;
 use common::wait::wait_until;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quorate::logic::access::{Access, Token, User};
-use quorate::logic::cluster::ClusterChange;
+use quorate::client::{Batch, Cursor, Update, Watch, WatchOptions};
+use quorate::internal::logic::access::{Access, Token, User};
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::kv::op::{
+    Changes, Command, Event, Op, OpResult, Range, Record, Reply, Revision,
+};
+use quorate::internal::messages::admin::{Chaos, ShardStatus};
+use quorate::internal::messages::call::Action;
+use quorate::internal::messages::client::{Answer, Consistency};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
-use quorate::logic::kv::op::{Changes, Command, Event, Op, OpResult, Range, Record, Reply, Revision};
-use quorate::messages::admin::{Chaos, ShardStatus};
-use quorate::messages::call::Action;
-use quorate::messages::client::{Answer, Consistency};
-use quorate::node::client::{Batch, Cursor, Update, Watch, WatchOptions};
 use quorate::{Client, ClientOptions, Error};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -302,9 +304,7 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
     let ShardStatus { watchers, watch_events, .. } = status(&client, node).await;
     assert_eq!((watchers, watch_events), (1, 2 + 64));
     assert_eq!(next(&mut unread).await.expect("the one batch that it had asked for").upto, first);
-    assert!(
-        matches!(next(&mut unread).await, Err(Error::Compacted { asked, .. }) if asked == first + 1)
-    );
+    assert!(matches!(next(&mut unread).await, Err(Error::Compacted { asked, .. }) if asked == first + 1));
     assert!(unread.next().await.is_none());
 
     assert!(matches!(update().await, Ok(Update::Changed(batch)) if batch.upto == first));

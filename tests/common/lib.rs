@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate::internal::messages::admin::NodeStatus;
+use quorate::internal::node::security;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::NodeStatus;
 use quorate::net::transport::{TcpTransport, Transport};
-use quorate::node::security;
 use quorate::{Client, ClientOptions};
 use tokio::net::TcpSocket;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use quorate::Client;
+use quorate::internal::messages::admin::Chaos;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::Chaos;
 
 use super::wait::{wait_until, with_details};
 use super::{Cluster, tail};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use quorate::logic::kv::op::{Command, Compare, Op, OpResult, Range, Reply, Txn, Version};
+use quorate::internal::logic::kv::op::{Command, Compare, Op, OpResult, Range, Reply, Txn, Version};
 use quorate::logic::verify::{Answer, Operation};
 use quorate::{Client, Error};
 use tokio::task::JoinHandle;

@@ -9,10 +9,10 @@ use common::wait::wait_until;
 
 use crate::embedded::{Embedded, run_system};
 use crate::text;
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use quorate::logic::ids::NodeId;
-use quorate::logic::mapreduce::coordinator::JobState;
 use quorate::logic::mapreduce::job::{Phase, TaskId};
-use quorate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use quorate::node::collect::CollectError;
 
 #[test]

@@ -11,10 +11,10 @@ use common::skip::skip_without;
 use common::wait::{wait_until, with_details};
 use common::{Cluster, tail};
 use quorate::Client;
+use quorate::internal::logic::mapreduce::record::JobEvent;
+use quorate::internal::messages::mapreduce::JobSummary;
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::job::TaskId;
-use quorate::logic::mapreduce::record::JobEvent;
-use quorate::messages::mapreduce::JobSummary;
 
 use crate::processes::{
     JOB_DEADLINE, describe_jobs, env_number, submit_command, success_report, wait_for_workers,

@@ -11,13 +11,13 @@ use common::wait::wait_until;
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, binary, submit_command, success_report};
 use crate::text;
-use quorate::logic::kv::op::Range;
+use quorate::internal::logic::kv::op::Range;
+use quorate::internal::logic::mapreduce::shipped::CHUNK_BYTES;
+use quorate::internal::mapreduce::job_files::JobFiles;
+use quorate::internal::mapreduce::task::Control;
 use quorate::logic::mapreduce::job::Job;
-use quorate::logic::mapreduce::shipped::CHUNK_BYTES;
 use quorate::mapreduce::function::Functions;
-use quorate::mapreduce::job_files::JobFiles;
 use quorate::mapreduce::plan::plan;
-use quorate::mapreduce::task::Control;
 
 /// A job with two stages, both with the same reducer. The first counts words, the second counts how many words have the
 /// same count.

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use quorate::internal::mapreduce::task::Control;
+use quorate::internal::mapreduce::{builtin, local, plan};
 use quorate::logic::mapreduce::job::{Function, Job};
 use quorate::mapreduce::function::Functions;
-use quorate::mapreduce::task::Control;
-use quorate::mapreduce::{builtin, local, plan};
 
 use crate::processes::{self, FileSystems, JobTest};
 
@@ -410,7 +410,7 @@ fn the_format_of_an_object_is_recognized_without_a_suffix() {
     for (key, content) in [("a", xz(&wide)), ("b", wide), ("c.bz2", bzip2(lines.as_bytes()))] {
         store.put(&key.into(), content.into()).now_or_never().expect("in memory").expect("written");
     }
-    quorate::mapreduce::input::objects::register("memory://formats", std::sync::Arc::new(store))
+    quorate::internal::mapreduce::input::objects::register("memory://formats", std::sync::Arc::new(store))
         .expect("a URL");
     for split in [101, 1 << 20] {
         let dir = tempfile::tempdir().expect("a directory");

@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 
 use common::Cluster;
 use common::wait::block_until;
-use quorate::logic::features::{JOB_OPTIONS, OWNERS};
+use quorate::internal::logic::features::{JOB_OPTIONS, OWNERS};
+use quorate::internal::logic::mapreduce::record::{WorkerId, WorkerIncarnation};
+use quorate::internal::logic::mapreduce::report::Report;
+use quorate::internal::mapreduce::task::Control;
+use quorate::internal::mapreduce::{builtin, plan};
+use quorate::internal::messages::call::Action;
+use quorate::internal::messages::client::Answer;
+use quorate::internal::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 use quorate::logic::mapreduce::job::Plan;
-use quorate::logic::mapreduce::record::{WorkerId, WorkerIncarnation};
-use quorate::logic::mapreduce::report::Report;
 use quorate::mapreduce::function::Functions;
-use quorate::mapreduce::task::Control;
-use quorate::mapreduce::{builtin, plan};
-use quorate::messages::call::Action;
-use quorate::messages::client::Answer;
-use quorate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 
 use crate::processes::{
     FileSystems, JobTest, binary, block_on, command, count_processes, env_number, submit, submit_command,

@@ -29,11 +29,11 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
-use quorate::logic::mapreduce::coordinator::JobState;
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::mapreduce::builtin;
+use quorate::internal::mapreduce::generate::Text;
+use quorate::internal::mapreduce::input::{find, objects::register};
 use quorate::logic::mapreduce::job::Job;
-use quorate::mapreduce::builtin;
-use quorate::mapreduce::generate::Text;
-use quorate::mapreduce::input::{find, objects::register};
 use quorate::mapreduce::local::{JobFailure, JobReport, LocalOptions, run};
 use tokio::sync::oneshot;
 

@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::mapreduce::generate::{Text, records};
+use quorate::internal::mapreduce::generate::{Text, records};
 
 /// A kind of job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

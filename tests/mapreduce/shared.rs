@@ -7,10 +7,10 @@ use std::time::Duration;
 use common::Cluster;
 use common::skip::skip_without;
 use common::wait::{block_until, wait_until, with_details};
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::mapreduce::shared_output::SharedOutput;
 use quorate::logic::ids::NodeId;
-use quorate::logic::mapreduce::coordinator::JobState;
 use quorate::logic::mapreduce::job::Job;
-use quorate::mapreduce::shared_output::SharedOutput;
 
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, block_on, command, send_signal, submit, success_report};

@@ -15,9 +15,9 @@ use crate::faults::{Fault, newest_job, run_with_faults};
 use crate::processes::{FileSystems, JOB_DEADLINE, JobTest, block_on, describe_jobs};
 use crate::reference::Application;
 use crate::text;
+use quorate::internal::logic::mapreduce::record::{JobEvent, JobId};
+use quorate::internal::messages::mapreduce::JobSummary;
 use quorate::logic::mapreduce::job::TaskId;
-use quorate::logic::mapreduce::record::{JobEvent, JobId};
-use quorate::messages::mapreduce::JobSummary;
 
 #[test]
 fn wc() {

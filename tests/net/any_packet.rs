@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use quorate::logic::access::{Access, Token, User};
-use quorate::logic::capacity::{Bound, StoreLimit};
-use quorate::logic::cluster::{ClusterMap, Member, Owner, ReplicaGroup};
+use quorate::internal::logic::access::{Access, Token, User};
+use quorate::internal::logic::capacity::{Bound, StoreLimit};
+use quorate::internal::logic::cluster::{ClusterMap, Member, Owner, ReplicaGroup};
+use quorate::internal::logic::kv::op::*;
+use quorate::internal::logic::kv::two_phase::{self, Decision, Step, Trial, TxnId, Vote};
+use quorate::internal::logic::raft::Witness;
+use quorate::internal::logic::raft::entry::{Entry, Payload, SnapshotMeta};
+use quorate::internal::logic::raft::membership::Membership;
+use quorate::internal::logic::raft::message::{AppendOutcome, Births, Chunk, Envelope, Message};
+use quorate::internal::messages::admin::*;
+use quorate::internal::messages::client::*;
+use quorate::internal::messages::wire::{Hello, Packet, Visitor, Welcome};
 use quorate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
-use quorate::logic::kv::op::*;
-use quorate::logic::kv::two_phase::{self, Decision, Step, Trial, TxnId, Vote};
-use quorate::logic::raft::Witness;
-use quorate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
-use quorate::logic::raft::membership::Membership;
-use quorate::logic::raft::message::{AppendOutcome, Births, Chunk, Envelope, Message};
-use quorate::messages::admin::*;
-use quorate::messages::client::*;
-use quorate::messages::wire::{Hello, Packet, Visitor, Welcome};
 
 fn blob(rng: &mut Rng) -> Bytes {
     let length = if rng.u8(0..8) == 0 { rng.usize(0..70_000) } else { rng.usize(0..40) };
@@ -245,14 +245,14 @@ pub fn command(rng: &mut Rng) -> Command {
         11 if rng.bool() => Command::NumberTerm { term: number(rng), unix_ms: number(rng) },
         11 if rng.bool() => Command::SetReadOnly { on: rng.bool() },
         11 if rng.bool() => {
-            let successor = quorate::logic::kv::Successor {
+            let successor = quorate::internal::logic::kv::Successor {
                 addresses: list(rng, text),
                 copy: number(rng),
                 options: number(rng),
                 attempt: number(rng),
                 revision: number(rng),
             };
-            Command::Succession(Box::new(quorate::logic::kv::Succession::Replace(successor)))
+            Command::Succession(Box::new(quorate::internal::logic::kv::Succession::Replace(successor)))
         }
         11 => Command::RenewMany { leases: list(rng, lease) },
         _ => Command::Do(op(rng)),

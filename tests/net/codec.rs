@@ -5,16 +5,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use counting::peak_of;
 use fastrand::Rng;
 use proptest::prelude::*;
+use quorate::internal::logic::kv::op::{Command, KvError, Op, OpResult, Record, Reply};
+use quorate::internal::logic::raft::entry::{Entry, Payload, SnapshotMeta};
+use quorate::internal::logic::raft::membership::Membership;
+use quorate::internal::logic::raft::message::{Chunk, Envelope, Message};
+use quorate::internal::messages::client::{Answer, Request, RequestBody, Response, ServerError};
+use quorate::internal::messages::mapreduce::MapReduceReply;
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::codec::{Codec, CodecError, HEADER};
+use quorate::internal::net::handshake::client_hello;
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};
-use quorate::logic::kv::op::{Command, KvError, Op, OpResult, Record, Reply};
-use quorate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
-use quorate::logic::raft::membership::Membership;
-use quorate::logic::raft::message::{Chunk, Envelope, Message};
-use quorate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
-use quorate::messages::mapreduce::MapReduceReply;
-use quorate::messages::wire::Packet;
-use quorate::net::codec::{Codec, CodecError, HEADER};
-use quorate::net::handshake::client_hello;
 
 const MAX_FRAME: usize = 4 << 20;
 

@@ -9,10 +9,10 @@ mod bodies;
 use bodies::{BODIES, Body};
 use bytes::BytesMut;
 use fastrand::Rng;
+use quorate::internal::logic::kv::Machine;
+use quorate::internal::logic::kv::op::{Command, LogCommand, Op};
+use quorate::internal::net::codec::{Codec, HEADER};
 use quorate::logic::ids::ShardId;
-use quorate::logic::kv::Machine;
-use quorate::logic::kv::op::{Command, LogCommand, Op};
-use quorate::net::codec::{Codec, HEADER};
 
 /// The memory limit of a target, in bytes: a base plus an amount for each byte of input. It is generous, because
 /// parsers allocate their own structures; it detects allocations based on an unchecked length.
@@ -131,8 +131,8 @@ fn valid_requests() {
 
 /// Returns a real log segment, written to a simulated disk.
 fn segment(rng: &mut Rng) -> Vec<u8> {
+    use quorate::internal::storage::{Disk, Log, LogOptions, SimDisk};
     use quorate::logic::ids::NodeId;
-    use quorate::storage::{Disk, Log, LogOptions, SimDisk};
     let disk = std::sync::Arc::new(SimDisk::new(1));
     let options = LogOptions { segment_bytes: 16 << 10, block: 512, ..LogOptions::new(NodeId(1)) };
     let (mut log, _) = Log::open(disk.clone(), options).expect("an empty disk");
@@ -148,12 +148,12 @@ fn segment(rng: &mut Rng) -> Vec<u8> {
     content
 }
 
-fn storage_batch(index: u64, rng: &mut Rng) -> quorate::storage::Batch {
-    use quorate::logic::raft::entry::{Entry, Payload};
+fn storage_batch(index: u64, rng: &mut Rng) -> quorate::internal::storage::Batch {
+    use quorate::internal::logic::raft::entry::{Entry, Payload};
     let payload = Payload::Command(log_command(rng).encode());
-    quorate::storage::Batch {
+    quorate::internal::storage::Batch {
         entries: vec![Entry { index, term: 1, payload }],
-        ..quorate::storage::Batch::new(ShardId(1))
+        ..quorate::internal::storage::Batch::new(ShardId(1))
     }
 }
 
@@ -203,10 +203,10 @@ fn with_lengths(chunks: &[Vec<u8>]) -> Vec<u8> {
 
 #[test]
 fn snapshot_files() {
+    use quorate::internal::logic::raft::entry::SnapshotMeta;
+    use quorate::internal::logic::raft::membership::Membership;
+    use quorate::internal::storage::{Disk, SimDisk, SnapshotStore};
     use quorate::logic::ids::{LogPosition, NodeId};
-    use quorate::logic::raft::entry::SnapshotMeta;
-    use quorate::logic::raft::membership::Membership;
-    use quorate::storage::{Disk, SimDisk, SnapshotStore};
     fuzz("snapshot_file", 4, |rng| {
         let disk = std::sync::Arc::new(SimDisk::new(1));
         let store = SnapshotStore::open(disk.clone(), None).expect("an empty disk");
@@ -254,14 +254,14 @@ fn snapshots_of_etcd() {
 fn logs_of_etcd() {
     // The records of a member of etcd 3.4 with a user, a lease and transactions, as `etcd_segment` takes them.
     let records = include_bytes!("../cluster/etcd/log.records");
-    assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(records)));
+    assert!(quorate::internal::maintenance::takeover::fuzz::log(&bodies::etcd_segment(records)));
     // Hashing the password takes far longer than the rest, so most cases have the option `no_password` in its place.
     let user = b"\x0a\x04root\x12\x01p\x1a\x00";
     let at = records.windows(user.len()).position(|bytes| bytes == user).expect("the log adds root");
     let mut without_password = *records;
     // `true` is written as a varint of two bytes, so that the record keeps its length.
     without_password[at..at + user.len()].copy_from_slice(b"\x0a\x04root\x1a\x03\x08\x81\x00");
-    assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(&without_password)));
+    assert!(quorate::internal::maintenance::takeover::fuzz::log(&bodies::etcd_segment(&without_password)));
     fuzz("etcd_log", 1, |rng| {
         let records = if rng.u8(0..8) == 0 { records } else { &without_password };
         if rng.bool() { records.to_vec() } else { bodies::etcd_segment(records) }
@@ -273,7 +273,7 @@ fn configurations_of_etcd() {
     let file = "name: &name 'one'\ndata-dir: *name\nquota-backend-bytes: 0x100\nlog-outputs: [stderr, \"a b\"]\n\
         client-transport-security:\n  cert-file: >-\n    a.crt\n  client-cert-auth: true\n\
         peer-transport-security: {auto-tls: yes, allowed-cn: [a]}\ncipher-suites:\n  - a # b\n";
-    quorate::cli::check_etcd_file(file).expect("it is valid");
+    quorate::internal::cli::check_etcd_file(file).expect("it is valid");
     fuzz("etcd_yaml", 1, |_| file.into());
 }
 

@@ -1,20 +1,20 @@
 //! Compares the examples and limits in `docs/reference/wire.md` and the pages that it lists with the program.
 
 use bytes::BytesMut;
-use quorate::logic::access::Token;
+use quorate::internal::logic::access::Token;
+use quorate::internal::logic::kv::op::*;
+use quorate::internal::logic::mapreduce::record::JobId;
+use quorate::internal::logic::raft::entry::{Entry, Payload};
+use quorate::internal::logic::raft::message::{AppendOutcome, Envelope, Message};
+use quorate::internal::messages::admin::AdminRequest;
+use quorate::internal::messages::client::*;
+use quorate::internal::messages::mapreduce::{MAX_CHUNK, MapReduceReply, MapReduceRequest, Piece};
+use quorate::internal::messages::wire::{Hello, PROTOCOL_VERSION, Packet, Welcome};
+use quorate::internal::net::codec::Codec;
+use quorate::internal::net::handshake::{MAX_HELLO, client_hello};
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};
-use quorate::logic::kv::op::*;
 use quorate::logic::mapreduce::job::{Attempt, TaskId};
-use quorate::logic::mapreduce::record::JobId;
-use quorate::logic::raft::entry::{Entry, Payload};
-use quorate::logic::raft::message::{AppendOutcome, Envelope, Message};
-use quorate::messages::admin::AdminRequest;
-use quorate::messages::client::*;
-use quorate::messages::mapreduce::{MAX_CHUNK, MapReduceReply, MapReduceRequest, Piece};
-use quorate::messages::wire::{Hello, PROTOCOL_VERSION, Packet, Welcome};
 use quorate::net::NetSettings;
-use quorate::net::codec::Codec;
-use quorate::net::handshake::{MAX_HELLO, client_hello};
 
 const SHARD: ShardId = ShardId(1);
 const SESSION: LeaseId = LeaseId { shard: SHARD, revision: 7 };

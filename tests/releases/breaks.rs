@@ -1,7 +1,11 @@
 //! What the changelog lists as broken since 0.8.0. The recordings stay as they are, so their tests leave these out.
 
+use std::time::Duration;
+
 use common::{Cluster, feed, quorate};
-use quorate::node::config::Config;
+use quorate::Error;
+use quorate::client::{Op, Range, Select};
+use quorate::node::config::{Config, HttpApi};
 use serde_json::{Value, json};
 
 /// Words that a command no longer accepts.
@@ -78,4 +82,32 @@ fn settings_of_the_first_release_are_refused_until_they_are_renamed() {
     }
     let config = load("[raft]\nelection_timeout_ms = 700\n[limits]\nmax_txn_ops = 9\n").expect("it is valid");
     assert_eq!((config.raft.election_timeout_ms, config.limits.max_txn_ops), (700, 9));
+}
+
+#[test]
+fn the_section_http_has_all_its_keys() {
+    let text = "[[cluster.nodes]]\nid = 1\naddress = '127.0.0.1:7101'\n[http]\naddress = '127.0.0.1:7201'\n\
+                api = 'read'\nhosts = ['db']\n";
+    let http = Config::parse(text, "test").expect("it is valid").http;
+    assert_eq!((http.api, http.hosts), (HttpApi::Read, vec!["db".to_owned()]));
+}
+
+#[tokio::test]
+async fn reads_and_transactions_tell_that_the_history_lacks_a_revision() {
+    let cluster = Cluster::start(1, "");
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    client.put("key", "value").await.expect("it is written");
+    let select = Op::Select(Box::new(Select { at: 1000, ..Range::prefix("key").into() }));
+    let errors = [
+        client.get_at("key", 1000).await.expect_err("it is in the future"),
+        client.read(select.clone()).await.expect_err("it is in the future"),
+        client.batch(vec![Op::put("key", "later"), select]).await.expect_err("it is in the future"),
+    ];
+    for error in errors {
+        assert!(
+            matches!(error, Error::FutureRevision { asked: 1000, .. }) && error.is_history_lost(),
+            "{error:?}"
+        );
+    }
+    assert!(!Error::Maybe.is_history_lost());
 }

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::cli::check_words;
+use quorate::internal::cli::check_words;
 
 use crate::breaks::REMOVED_WORDS;
 use crate::recorded::{read_json, report, with_interfaces};

@@ -10,9 +10,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use common::{binary, project_file, tail};
+use quorate::internal::launcher::end_with_parent;
+use quorate::internal::node::security::client_transport;
 use quorate::net::transport::{Stream, TcpTransport};
-use quorate::node::launcher::end_with_parent;
-use quorate::node::security::client_transport;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};

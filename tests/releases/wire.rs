@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use quorate::messages::wire::Packet;
-use quorate::net::codec::Codec;
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::codec::Codec;
 
 use crate::compare::same_values;
 use crate::messagepack::{from_hex, to_json};

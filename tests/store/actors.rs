@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use common::wait::wait_until;
 use futures_util::future::join;
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::mapreduce::builtin;
+use quorate::internal::mapreduce::task::Control;
+use quorate::internal::messages::admin::{ActorStatus, Chaos};
 use quorate::logic::ids::NodeId;
-use quorate::logic::mapreduce::coordinator::JobState;
-use quorate::mapreduce::builtin;
 use quorate::mapreduce::function::Functions;
 use quorate::mapreduce::plan::plan;
-use quorate::mapreduce::task::Control;
-use quorate::messages::admin::{ActorStatus, Chaos};
 use quorate::sim::{Simulation, TestCluster};
 use quorate::{Client, Error};
 

@@ -5,12 +5,12 @@ mod returned;
 use std::time::Duration;
 
 use quorate::Client;
+use quorate::internal::messages::admin::ShardStatus;
+use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
+use quorate::internal::sim::watch_delay::WatchDelays;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::ShardStatus;
 use quorate::node::config::{Config, SnapshotFormat};
-use quorate::sim::etcd::{EtcdClient, address, open_port};
-use quorate::sim::watch_delay::WatchDelays;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate_etcd::logic::method::Method;
 use quorate_etcd::logic::proto::*;
 use quorate_etcd::logic::status::Code;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate::client::{Bytes, Cache, Client, Error, Notice, Op, Range, Record, ShardId, WatchOptions};
-use quorate::node::backup;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
+use quorate::internal::maintenance::backup;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

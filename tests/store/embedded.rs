@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{Embedded, NODES, host};
+use quorate::internal::messages::client::Consistency;
 use quorate::logic::ids::NodeId;
-use quorate::messages::client::Consistency;
 use quorate::{Client, Error};
 use tokio::task::LocalSet;
 

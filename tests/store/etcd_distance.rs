@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::logic::features::{HEALING, Level, NEWEST};
+use quorate::internal::logic::features::{HEALING, Level, NEWEST};
+use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::sim::etcd::{EtcdClient, address, open_port};
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate_etcd::logic::method::Method;
 use quorate_etcd::logic::proto::*;
 use tokio::time::{Instant, timeout};

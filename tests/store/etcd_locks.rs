@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::sim::etcd::{EtcdClient, address, open_port};
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate_etcd::logic::method::Method;
 use quorate_etcd::logic::proto::{
     CampaignRequest, CampaignResponse, Done, LeaseGrantRequest, LeaseResponse, RangeRequest, RangeResponse,

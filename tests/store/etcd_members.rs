@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::kv::Sharding;
+use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::GroupId;
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::Sharding;
-use quorate::sim::etcd::{EtcdClient, address, open_port};
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate_etcd::logic::keyspace::Keyspace;
 use quorate_etcd::logic::method::Method;
 use quorate_etcd::logic::proto::*;

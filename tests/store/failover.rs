@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Client;
+use quorate::internal::messages::client::Consistency;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::messages::client::Consistency;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);

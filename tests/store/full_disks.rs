@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate::Client;
-use quorate::logic::access::{Access, Token, User};
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::access::{Access, Token, User};
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::kv::op::LeaseId;
+use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::LeaseId;
 use quorate::node::config::{Config, SnapshotFormat};
-use quorate::sim::etcd::{EtcdClient, address, open_port};
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate_etcd::logic::method::Method;
 use quorate_etcd::logic::proto::{Done, Empty, MoveLeaderRequest, SnapshotResponse};
 use quorate_etcd::logic::status::Code;

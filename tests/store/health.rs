@@ -1,6 +1,6 @@
 //! The simulation of health.
 
-use quorate::sim::{RunPlan, Scenario};
+use quorate::internal::sim::{RunPlan, Scenario};
 
 #[test]
 fn green_means_that_a_write_commits_and_good_members_are_ready() {

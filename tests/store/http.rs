@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Client;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::node::config::HttpApi;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};

@@ -6,9 +6,9 @@ use std::time::Duration;
 use common::wait::wait_for;
 
 use crate::support::{Embedded, HOSTS, NODES};
+use quorate::client::{Fence, LockGuard};
+use quorate::internal::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};
-use quorate::node::client::{Fence, LockGuard};
 use quorate::{Client, Error};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};

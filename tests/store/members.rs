@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::sim::cluster::address;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
 use quorate::node::exit::REMOVED;
-use quorate::sim::cluster::address;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, Error};
 use tokio::time::timeout;
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate::Client;
 use quorate::client::WatchOptions;
-use quorate::logic::access::{Access, Token, User};
-use quorate::logic::cluster::ClusterChange;
+use quorate::internal::logic::access::{Access, Token, User};
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::sim::etcd::open_port;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::node::config::{Config, HttpApi};
-use quorate::sim::etcd::open_port;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 

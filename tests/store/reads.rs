@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{Consistency, Lifetime, Op, OpResult, Range, Record, WatchOptions};
+use quorate::internal::logic::kv::op::{Command, Txn};
+use quorate::internal::messages::call::Action;
+use quorate::internal::messages::client::Answer;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Command, Txn};
-use quorate::messages::call::Action;
-use quorate::messages::client::Answer;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, Error};
 
 const SECOND: Duration = Duration::from_secs(1);

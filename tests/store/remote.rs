@@ -15,8 +15,9 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate::Client;
 use quorate::client::{Bytes, Fence, Range};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::remote::{Bridge, BridgeOptions, Error, Monitor, Presence, Reason, RemoteMessage};
-use quorate::sim::{Cluster, ClusterOptions, TestCluster, simulate};
+use quorate::sim::TestCluster;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 

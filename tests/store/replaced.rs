@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate::client::{Error, Update, WatchOptions};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use tokio::time::{sleep, timeout};
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate::internal::maintenance::backup;
+use quorate::internal::sim::panics::INJECTED_PANIC;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::node::backup;
 use quorate::node::exit::DAMAGED;
-use quorate::sim::panics::INJECTED_PANIC;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 
 /// It starts an election right away. The only lease that could delay it is its own, which is gone.
 #[test]

@@ -8,9 +8,10 @@ use std::time::Duration;
 use common::wait::wait_until;
 use futures_util::future::{join_all, try_join_all};
 use quorate::client::{Bytes, Client, Range};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
 use quorate::rsm::{Error, Meta, Reason, Replicated, StateMachine};
-use quorate::sim::{Cluster, ClusterOptions, TestCluster, simulate};
+use quorate::sim::TestCluster;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -8,22 +8,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actix_supervision::Port;
-use quorate::actors::caller::Incoming;
-use quorate::actors::mapreduce::journal::pieces;
-use quorate::actors::mapreduce::shuffle_server::MAX_WAITING;
-use quorate::logic::mapreduce::coordinator::JobState;
-use quorate::logic::mapreduce::counters::{self, Counters};
-use quorate::logic::mapreduce::job::{Attempt, Function, Job, Phase, Plan, Setup, TaskId};
-use quorate::logic::mapreduce::record::{JobEvent, JobId, TaskResult, WorkerId, WorkerIncarnation};
-use quorate::logic::mapreduce::report::{Ending, Progress, Report, Work, WorkerOutputs};
-use quorate::logic::mapreduce::shuffle::{Fetch, Shuffle, ShuffleLimits, Step, What};
-use quorate::logic::mapreduce::split::{Compression, FileVersion, InputFile, cut, reducers, split_bytes};
-use quorate::messages::client::ServerError;
-use quorate::messages::mapreduce::{
+use quorate::internal::actors::common::caller::Incoming;
+use quorate::internal::actors::mapreduce::journal::pieces;
+use quorate::internal::actors::mapreduce::shuffle_server::MAX_WAITING;
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::logic::mapreduce::counters::{self, Counters};
+use quorate::internal::logic::mapreduce::record::{JobEvent, JobId, TaskResult, WorkerId, WorkerIncarnation};
+use quorate::internal::logic::mapreduce::report::{Ending, Progress, Report, Work, WorkerOutputs};
+use quorate::internal::logic::mapreduce::shuffle::{Fetch, Shuffle, ShuffleLimits, Step, What};
+use quorate::internal::logic::mapreduce::split::{
+    Compression, FileVersion, InputFile, cut, reducers, split_bytes,
+};
+use quorate::internal::messages::client::ServerError;
+use quorate::internal::messages::mapreduce::{
     JobSummary, MAX_CHUNK, MAX_OUTPUTS, MapReduceReply, MapReduceRequest, TaskOrders,
 };
+use quorate::internal::sim::simulate;
+use quorate::logic::mapreduce::job::{Attempt, Function, Job, Phase, Plan, Setup, TaskId};
 use quorate::net::NetSettings;
-use quorate::sim::simulate;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};

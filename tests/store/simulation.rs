@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate::ClientOptions;
-use quorate::logic::kv::op::{Lifetime, Range};
-use quorate::sim::{
+use quorate::internal::logic::kv::op::{Lifetime, Range};
+use quorate::internal::sim::{
     Cluster, ClusterOptions, Coverage, Fault, Faults, MemberScript, Outcome, RunPlan, Scenario, run,
     simulate, timeline,
 };

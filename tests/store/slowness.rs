@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
-use quorate::logic::features::HEALING;
+use quorate::internal::logic::features::HEALING;
+use quorate::internal::logic::kv::op::Range;
+use quorate::internal::sim::cluster::address;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::Range;
 use quorate::node::config::Config;
-use quorate::sim::cluster::address;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use actix_supervision::Place;
 use futures_util::FutureExt;
-use quorate::logic::cluster::{ClusterMap, Member};
+use quorate::internal::logic::cluster::{ClusterMap, Member};
+use quorate::internal::logic::raft::entry::{HardState, SnapshotMeta};
+use quorate::internal::logic::raft::membership::Membership;
+use quorate::internal::maintenance::check::check;
+use quorate::internal::node::environment::NodeFiles;
+use quorate::internal::node::identity::{DataDir, RealFiles};
+use quorate::internal::node::run::run;
+use quorate::internal::storage::{Batch, Log, LogOptions, RealDisk, SnapshotMark};
 use quorate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
-use quorate::logic::raft::entry::{HardState, SnapshotMeta};
-use quorate::logic::raft::membership::Membership;
 use quorate::net::memory::MemoryNetwork;
 use quorate::node::assembly::Node;
-use quorate::node::check::check;
 use quorate::node::config::{ClusterNode, Config};
-use quorate::node::environment::NodeFiles;
 use quorate::node::exit::{DAMAGED, Failure, INTERNAL, UNAVAILABLE};
-use quorate::node::identity::{DataDir, RealFiles};
-use quorate::node::run::run;
 use quorate::node::worker::{Worker, WorkerOptions};
-use quorate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotMark};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 

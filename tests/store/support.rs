@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use common::wait::wait_for;
 
+use quorate::internal::messages::admin::NodeStatus;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::NodeStatus;
 use quorate::net::memory::MemoryNetwork;
 use quorate::node::assembly::Node;
 use quorate::node::config::{ClusterNode, Config};

@@ -8,11 +8,11 @@ use futures_util::future::join_all;
 use quorate::client::{
     Command, Compare, Consistency, Lifetime, Op, OpResult, Range, Select, Settlement, Sharding, Target, Txn,
 };
-use quorate::logic::cluster::ClusterChange;
-use quorate::logic::features::{Level, NEWEST, RIGHTS};
+use quorate::internal::logic::cluster::ClusterChange;
+use quorate::internal::logic::features::{Level, NEWEST, RIGHTS};
+use quorate::internal::logic::kv::TxnStatus;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
-use quorate::logic::kv::TxnStatus;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, ClientOptions, Error};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate::client::{Cursor, Update, WatchOptions};
+use quorate::internal::messages::client::Consistency;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::ShardId;
-use quorate::messages::client::Consistency;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 
 #[test]
 fn a_repeated_listing_avoids_a_replica_that_is_behind_the_history() {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::Registry;
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -348,13 +348,11 @@ fn imports_run_one_way() {
                     [format!("crate::{other}::"), format!("crate::{other};"), format!("quorate_{other}::")]
                         .iter()
                         .any(|import| line.contains(import));
-                // `logic` has the cores of MapReduce under their released path.
-                let is_exception = line == "pub use quorate_mapreduce::logic as mapreduce;";
-                // The public parts of `maintenance` have their released paths in `node`.
-                let is_edge = source.name == "src/node/mod.rs" && line.starts_with("pub use ");
+                // `logic` re-exports the cores of MapReduce.
+                let is_exception = source.name == "src/logic/mod.rs" && *other == "mapreduce";
                 // Like a test module within a file, one in its own file may run in the simulation.
                 let is_simulated_test = *other == "sim" && is_test_file(&source);
-                if imports && !is_exception && !is_edge && !is_simulated_test {
+                if imports && !is_exception && !is_simulated_test {
                     problems.push(format!(
                         "{}:{}: {module} must not import {other}",
                         source.name,

@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::CacheUpdate;
+use crate::client::Cursor;
 use crate::client::clock::LeaseClock;
-use crate::client::{Cursor};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, Lifetime, Range, Record, Revision};

@@ -13,11 +13,11 @@ use imbl::OrdMap;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::logic::clerk_error::ClerkError;
 use super::copy::Shared;
 use crate::client::kv::reply_in;
 use crate::client::watch::{Seat, may_pass};
 use crate::client::{Client, Cursor, unexpected_response};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Changes, Op, OpResult, Range, Select};
 use crate::logic::kv::quoted;
 use crate::net::wait::wait_until;
@@ -160,7 +160,7 @@ impl Follower {
             let reply = reply_in(seat.call(read, wait).await?)?;
             check_continuity(seat)?;
             let OpResult::Changes { events, upto, skip } = reply.result else {
-                return Err(unexpected_response().into());
+                return Err(unexpected_response());
             };
             all.extend(events);
             if skip == 0 {

@@ -9,11 +9,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::logic::clerk_error::ClerkError;
 use super::{RETRY_DELAY, Seat, may_pass};
+use crate::client::Consistency;
 use crate::client::kv::reply_in;
 use crate::client::runtime::unavailable;
-use crate::client::{Consistency};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Op, OpResult, Reply, Revision};
 use crate::net::wait::wait_until;
@@ -67,7 +67,7 @@ impl Follower {
         let outcome = tokio::select! {
             biased;
             outcome = wait_until(&mailbox.filled, take) => outcome,
-            _ = &mut self.task => take().unwrap_or_else(|| Err(unavailable("the client's thread has ended").into())),
+            _ = &mut self.task => take().unwrap_or_else(|| Err(unavailable("the client's thread has ended"))),
         };
         mailbox.emptied.notify_waiters();
         (self, outcome)

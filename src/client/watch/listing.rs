@@ -9,10 +9,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 
-use crate::logic::clerk_error::ClerkError;
 use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
+use crate::client::Client;
 use crate::client::select::Selected;
-use crate::client::{Client};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, Range, Record, Revision, Select};
 
@@ -73,10 +73,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`watch`](Self::watch).
-    pub async fn list_and_watch(
-        &self,
-        options: impl Into<WatchOptions>,
-    ) -> Result<ListAndWatch, ClerkError> {
+    pub async fn list_and_watch(&self, options: impl Into<WatchOptions>) -> Result<ListAndWatch, ClerkError> {
         let options: WatchOptions = options.into();
         let (seats, cursor) = self.prepare_watch(&options).await?;
         let state = match options.after {

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use crate::logic::clerk_error::ClerkError;
 use super::descent::Descent;
 use super::parts::{Deletions, Nearby};
 use super::runs::{Run, Runs};
 use super::sources::{LastChange, read_present};
 use super::{Gap, Plan, Selection, Summary, UndoError, from_history};
 use crate::client::{Client, Moment};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, AuditEntry, Revision, Revisions};
@@ -318,7 +318,7 @@ impl Archived {
                             (oldest, since_ms) = (page.oldest, page.since_ms);
                             break;
                         }
-                        Err(error) => return Err(UndoError::Cluster(error.into())),
+                        Err(error) => return Err(UndoError::Cluster(error)),
                     };
                     ends.entry(shard).or_insert(reader.revision);
                     (oldest, since_ms) = (page.oldest, page.since_ms);

@@ -1,7 +1,7 @@
 //! Determines whether a line of an archive contains the past of a given cluster. Keys and revisions are no proof: two
 //! clusters that were filled by the same script have identical keys and revisions.
 
-use crate::client::{Client};
+use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditPage, Revision, Revisions};
@@ -58,7 +58,7 @@ impl Descent {
                 Ok(page) => page.entries.first().and_then(|entry| Some(entry.label.as_ref()?.unix_ms)),
                 Err(ClerkError::FutureRevision { .. }) => None,
                 Err(ClerkError::PermissionDenied(_)) => break,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             };
             // The histories differ. That can happen even on the same machines, if all their disks were rolled back.
             if found_ms != Some(shard.label_ms) {
@@ -94,7 +94,7 @@ impl Descent {
                 Ok(client.cluster_at(u64::MAX).await?.recovery == 0)
             }
             Ok(_) | Err(ClerkError::FutureRevision { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 }

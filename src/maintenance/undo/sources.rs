@@ -177,7 +177,7 @@ pub(super) async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, 
         Err(ClerkError::Compacted { oldest, .. }) => {
             Err(UndoError::RevisionLost { shard: reader.shard, oldest: oldest - 1 })
         }
-        Err(error) => Err(UndoError::Cluster(error.into())),
+        Err(error) => Err(UndoError::Cluster(error)),
     }
 }
 

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::logic::kv::op::{Lifetime, Op, Range};
-use crate::sim::{Cluster, ClusterOptions, simulate};
+use crate::sim::cluster::{Cluster, ClusterOptions};
+use crate::sim::simulate;
 
 const KEYS: [&str; 6] = ["a/1", "a/2", "a/3", "a/4", "a/m/{a/m}/head", "b/1"];
 const USERS: [&str; 2] = ["ann", "bob"];

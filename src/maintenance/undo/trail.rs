@@ -151,7 +151,7 @@ impl Trail {
                     }
                 }
                 Err(ClerkError::PermissionDenied(_)) => self.has_stopped = true,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
             request.after = self.upto;
         }

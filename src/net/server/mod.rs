@@ -16,7 +16,7 @@ pub(crate) mod budget;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes report their clients"))]
 pub(crate) mod clients;
 pub(crate) mod context;
-pub(super) mod fuzz;
+pub(crate) mod fuzz;
 pub(crate) mod gate;
 pub(super) mod healing;
 #[cfg(feature = "server")]

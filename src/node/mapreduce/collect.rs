@@ -157,7 +157,7 @@ async fn report_unreachable_parts(
 }
 
 /// Explains to the user why a job will never have output. `None`: it has some, or will have.
-pub fn no_output(job: JobId, status: &JobStatus) -> Option<String> {
+pub(crate) fn no_output(job: JobId, status: &JobStatus) -> Option<String> {
     match &status.state {
         JobState::Running | JobState::Succeeded => None,
         JobState::Collected => Some(format!("job {job} has no output: it was collected")),
@@ -175,6 +175,7 @@ pub fn no_output(job: JobId, status: &JobStatus) -> Option<String> {
 }
 
 /// Tells the user where the output is if the workers write it there themselves. `None`: it must be collected.
+#[doc(hidden)]
 pub fn shared_output(job: &JobSummary) -> Option<String> {
     let number = job.job;
     let directory = &job.output.directory;

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::Serialize;
-use serde_json::Value;
 
-use super::survey::Survey;
 use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk_error::ClerkError;
@@ -91,11 +89,6 @@ pub fn shards(asked: &[NodeResponse<NodeStatus>]) -> Vec<(NodeId, &ShardStatus)>
 pub fn leaders(asked: &[NodeResponse<NodeStatus>]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
     let led = shards(asked).into_iter().filter(|(_, shard)| shard.is_leader());
     led.map(|(node, shard)| (shard.shard, (node, shard))).collect()
-}
-
-/// Returns the problems of the cluster, one message each.
-pub fn missing(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Vec<String> {
-    Survey::of(asked.to_vec(), map).problems()
 }
 
 /// Returns warnings that need attention before they become problems, one message each.
@@ -288,11 +281,6 @@ fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
     notes
 }
 
-/// Returns the responses, problems and notes as JSON.
-pub fn status_json(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Value {
-    Survey::of(asked.to_vec(), map).json()
-}
-
 /// The progress value of a completed move.
 pub const MOVE_COMPLETE: u64 = 1000;
 
@@ -332,6 +320,11 @@ pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::node::monitoring::survey::Survey;
+
+    fn missing(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
+        Survey::of(asked.to_vec(), None).problems()
+    }
     use crate::logic::capacity::{Bound, StoreLimit};
 
     /// Returns a node that has one shard in this role.
@@ -415,12 +408,13 @@ pub(crate) mod tests {
     #[test]
     fn leaderless_shards_and_inactive_replicas_are_reported() {
         let good = [status(1, "leader"), status(2, "follower")];
-        let leaderless = |asked: &[_]| status_json(asked, None)["shards_without_leader"].take();
+        let leaderless =
+            |asked: &[_]| Survey::of(asked.to_vec(), None).json()["shards_without_leader"].take();
         assert_eq!(leaderless(&[status(1, "candidate"), status(2, "follower")]), json!(["s1"]));
         assert_eq!(leaderless(&good), json!([]));
-        assert_eq!(missing(&[status(1, "candidate"), status(2, "follower")], None), ["s1 has no leader"]);
+        assert_eq!(missing(&[status(1, "candidate"), status(2, "follower")]), ["s1 has no leader"]);
         assert_eq!(
-            missing(&[status(1, "leader"), status(2, "restarting"), status(3, "pre-candidate")], None),
+            missing(&[status(1, "leader"), status(2, "restarting"), status(3, "pre-candidate")]),
             [
                 "s1 on n2 is restarting; see the log of n2",
                 "s1 on n3 does not follow the leader; see the log of n3"
@@ -430,6 +424,6 @@ pub(crate) mod tests {
         let mut moved = [status(1, "leader"), status(2, "follower"), status(3, "pre-candidate")];
         let leader = &mut moved[0].answer.as_mut().expect("it responded").shards[0];
         leader.members = [1, 2].map(NodeId).to_vec();
-        assert!(missing(&moved, None).is_empty());
+        assert!(missing(&moved).is_empty());
     }
 }

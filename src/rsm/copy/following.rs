@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::Copy;
-use crate::client::{Batch};
+use crate::client::Batch;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::error::Reason;

@@ -7,8 +7,9 @@ use super::followers::follow;
 use super::{HOUR_MS, SECOND};
 use crate::logic::kv::op::Lifetime;
 use crate::maintenance::archive::{Settings, claim};
+use crate::sim::cluster::{Cluster, ClusterOptions};
 use crate::sim::trace::Who;
-use crate::sim::{Cluster, ClusterOptions, Process, simulate};
+use crate::sim::{Process, simulate};
 
 /// Two followers run, and a client renews a lease.
 #[test]

@@ -14,10 +14,10 @@ use common::writers::Writers;
 use common::{Cluster, quorate, run};
 use futures_util::future::select_all;
 use quorate::Client;
+use quorate::internal::logic::kv::op::{Command, LogCommand, Op};
+use quorate::internal::logic::raft::entry::{Entry, Payload};
+use quorate::internal::storage::{Batch, Log, LogOptions, RealDisk};
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::{Command, LogCommand, Op};
-use quorate::logic::raft::entry::{Entry, Payload};
-use quorate::storage::{Batch, Log, LogOptions, RealDisk};
 use serde_json::{Value, json};
 
 const FIRST: NodeId = NodeId(1);
@@ -79,7 +79,8 @@ async fn fill(client: &Client, numbers: Range<u32>, bytes: usize) {
 }
 
 async fn numbers(cluster: &Cluster) -> Vec<u32> {
-    let records = client(cluster).await.pages(quorate::logic::kv::op::Range::prefix("key-")).all().await;
+    let records =
+        client(cluster).await.pages(quorate::internal::logic::kv::op::Range::prefix("key-")).all().await;
     let number =
         |value: &[u8]| String::from_utf8_lossy(&value[..9]).replace("value-", "").parse().expect("intact");
     records.expect("the cluster serves").iter().map(|record| number(&record.value)).collect()

@@ -12,8 +12,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use quorate::internal::logic::kv::op::Op;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 

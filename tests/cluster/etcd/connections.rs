@@ -285,7 +285,7 @@ async fn idle_connection(address: &str) -> Option<TcpStream> {
 
 #[tokio::test]
 async fn a_port_keeps_more_than_a_thousand_connections_and_probes_them() {
-    quorate::mapreduce::task::raise_open_file_limit();
+    quorate::internal::mapreduce::task::raise_open_file_limit();
     let (_cluster, _etcd, port) = single_node("").await;
     let mut open = Vec::new();
     for _ in 0..1100 {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use common::wait::wait_until;
 use common::{Cluster, project_file};
 use prost::Message;
+use quorate::internal::logic::kv::op::{Command, Lifetime, LogCommand, Op, Range, Txn};
+use quorate::internal::logic::kv::{ByRevision, Machine};
 use quorate::logic::ids::ShardId;
-use quorate::logic::kv::op::{Command, Lifetime, LogCommand, Op, Range, Txn};
-use quorate::logic::kv::{ByRevision, Machine};
 use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range, with};

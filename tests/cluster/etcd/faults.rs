@@ -12,7 +12,7 @@ use common::wait::wait_until;
 use fastrand::Rng;
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
-use quorate::logic::kv::op::{Command, Compare, Op, OpResult, Record, Reply, Txn};
+use quorate::internal::logic::kv::op::{Command, Compare, Op, OpResult, Record, Reply, Txn};
 use quorate::logic::verify::{Answer, Operation};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

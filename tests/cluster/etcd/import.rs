@@ -12,8 +12,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use common::wait::wait_until;
 use common::{Cluster, project_file};
-use quorate::logic::kv::op::{Command, LoadStep, Op, OpResult};
-use quorate::node::import::verify_snapshot;
+use quorate::internal::logic::kv::op::{Command, LoadStep, Op, OpResult};
+use quorate::internal::maintenance::import::verify_snapshot;
 use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range, with};

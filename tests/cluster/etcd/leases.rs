@@ -6,10 +6,10 @@ use common::Cluster;
 use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::client::{ClientOptions, Command, LeaseId, Lifetime, Op, OpResult, ShardId};
-use quorate::logic::access::Login;
-use quorate::logic::features::HISTORY;
+use quorate::internal::logic::access::Login;
+use quorate::internal::logic::features::HISTORY;
+use quorate::internal::logic::kv::op::{LoadStep, LoadedLease, Record};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{LoadStep, LoadedLease, Record};
 use quorate::{Client, Error};
 use serde_json::{Value, json};
 

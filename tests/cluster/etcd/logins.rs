@@ -7,12 +7,12 @@ use std::process::Stdio;
 use common::Cluster;
 use common::wait::wait_until;
 use futures_util::future::{join, join_all};
-use quorate::logic::access::{
+use quorate::internal::logic::access::{
     Access, Account, AccountChange, Login, Permission, Roster, Secret, Token, User,
 };
-use quorate::logic::cluster::CATALOG_KEY;
+use quorate::internal::logic::cluster::CATALOG_KEY;
+use quorate::internal::logic::kv::op::{Changes, Command, Compare, Op, OpResult, Range, Target, Txn};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Changes, Command, Compare, Op, OpResult, Range, Target, Txn};
 use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::wait::{wait_for, wait_until, with_details};
 use common::{Reserved, binary, tail};
+use quorate::internal::messages::admin::ShardStatus;
 use quorate::logic::ids::NodeId;
-use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;

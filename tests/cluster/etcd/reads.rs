@@ -5,7 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use common::wait::wait_until;
 use common::{Cluster, quorate, run};
 use futures_util::future::join_all;
-use quorate::logic::kv::op::Op;
+use quorate::internal::logic::kv::op::Op;
 use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range, with};

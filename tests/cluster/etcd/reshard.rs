@@ -5,7 +5,7 @@ use std::time::Duration;
 use common::Cluster;
 use common::wait::wait_until;
 use quorate::client::{Lifetime, WatchOptions};
-use quorate::logic::features::PROGRESS;
+use quorate::internal::logic::features::PROGRESS;
 use quorate::logic::ids::NodeId;
 use quorate::{Client, Error};
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use common::Reserved;
 use common::wait::{wait_for, wait_until};
+use quorate::internal::node::security::client_transport;
 use quorate::net::transport::TcpTransport;
-use quorate::node::security::client_transport;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
     KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,

@@ -9,18 +9,18 @@ use std::sync::LazyLock;
 use common::{Cluster, project_file};
 use futures_util::future::join_all;
 use quorate::Client;
-use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
-use quorate::logic::cluster::{CatalogChange, ClusterChange};
-use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{
+use quorate::internal::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
+use quorate::internal::logic::cluster::{CatalogChange, ClusterChange};
+use quorate::internal::logic::kv::op::{
     Audit, Changes, Command, LeaseId, Lifetime, LoadStep, Op, Range, Restrictions, Txn,
 };
-use quorate::logic::kv::two_phase::Step;
-use quorate::messages::admin::{AdminRequest, Chaos};
-use quorate::messages::client::{Consistency, Request, RequestBody, ServerError};
-use quorate::messages::mapreduce::MapReduceRequest;
-use quorate::messages::wire::{Hello, Packet};
-use quorate::net::handshake::client_hello;
+use quorate::internal::logic::kv::two_phase::Step;
+use quorate::internal::messages::admin::{AdminRequest, Chaos};
+use quorate::internal::messages::client::{Consistency, Request, RequestBody, ServerError};
+use quorate::internal::messages::mapreduce::MapReduceRequest;
+use quorate::internal::messages::wire::{Hello, Packet};
+use quorate::internal::net::handshake::client_hello;
+use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -197,7 +197,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::Step(Box::new(Step::Defer { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
         Command::SetReadOnly { on: false },
-        Command::Succession(Box::new(quorate::logic::kv::Succession::Reclaim { attempt: 1 })),
+        Command::Succession(Box::new(quorate::internal::logic::kv::Succession::Reclaim { attempt: 1 })),
     ];
     let no_role = CatalogChange::Account(AccountChange::RemoveRole { role: "none".to_owned() });
     let admin = [

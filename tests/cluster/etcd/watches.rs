@@ -6,10 +6,10 @@ use std::time::Duration;
 use common::Cluster;
 use common::wait::wait_until;
 use futures_util::future::join_all;
+use quorate::client::WatchOptions;
+use quorate::internal::logic::kv::op::Op;
+use quorate::internal::messages::admin::Chaos;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
-use quorate::messages::admin::Chaos;
-use quorate::node::client::WatchOptions;
 use serde_json::{Value, json};
 
 use super::client::{Etcd, Lines, number, put, range, text, with};

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::codec::Codec;
 use quorate::logic::ids::NodeId;
-use quorate::messages::wire::Packet;
-use quorate::net::codec::Codec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;

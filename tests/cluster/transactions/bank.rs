@@ -14,7 +14,7 @@ use common::Cluster;
 use fastrand::Rng;
 use futures_util::future::{join_all, try_join3};
 use quorate::client::{NodeId, Op, Range, ShardId};
-use quorate::messages::admin::Chaos;
+use quorate::internal::messages::admin::Chaos;
 use quorate::{Client, Error};
 
 use super::{incr, number, start, wait_until_idle};

@@ -8,8 +8,8 @@ use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::client::{Consistency, Lifetime, NodeId, Op, Range, Record, Select, Sharding};
-use quorate::messages::admin::Chaos;
-use quorate::node::backup::{self, BackupError, Target};
+use quorate::internal::maintenance::backup::{self, BackupError, Target};
+use quorate::internal::messages::admin::Chaos;
 
 use super::{DEADLINE, incr_all, keys_of, number, numbers, start};
 use crate::random_faults::CONFIG;

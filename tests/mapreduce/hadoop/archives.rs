@@ -4,8 +4,8 @@ use std::fs;
 use std::io::Write;
 
 use common::Cluster;
-use quorate::logic::features::JOB_OPTIONS;
-use quorate::logic::mapreduce::shipped::{MAX_BYTES, MAX_FILES};
+use quorate::internal::logic::features::JOB_OPTIONS;
+use quorate::internal::logic::mapreduce::shipped::{MAX_BYTES, MAX_FILES};
 use tar::EntryType::{self, Directory, GNULongName, Link, Regular, Symlink};
 
 use super::{HadoopShell, everywhere, job_with_files};

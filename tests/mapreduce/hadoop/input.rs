@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use common::{binary, run};
-use quorate::logic::features::{JOB_OPTIONS, REPLICAS};
+use quorate::internal::logic::features::{JOB_OPTIONS, REPLICAS};
+use quorate::internal::mapreduce::task::Control;
+use quorate::internal::mapreduce::{builtin, plan};
 use quorate::mapreduce::function::Functions;
-use quorate::mapreduce::task::Control;
-use quorate::mapreduce::{builtin, plan};
 
 use super::{HadoopShell, everywhere};
 
@@ -109,7 +109,7 @@ fn mr_run_skips_such_input_unless_it_is_strict() {
 fn objects_are_told_from_frames_with_the_same_suffix() {
     use futures_util::FutureExt as _;
     use object_store::ObjectStoreExt as _;
-    use quorate::mapreduce::input::{find, objects};
+    use quorate::internal::mapreduce::input::{find, objects};
     let store = object_store::memory::InMemory::new();
     for (key, hex) in
         [("a.lz4", "04224d186440a7"), ("b.lz4", LZ4), ("c.snappy", "ff060000"), ("d.snappy", SNAPPY)]
@@ -122,7 +122,8 @@ fn objects_are_told_from_frames_with_the_same_suffix() {
         lines += 1;
         Ok(())
     };
-    let skipped = quorate::mapreduce::cat::cat(&["memory://codecs".into()], None, |text| text, count);
+    let skipped =
+        quorate::internal::mapreduce::cat::cat(&["memory://codecs".into()], None, |text| text, count);
     assert_eq!((skipped.map(|skipped| skipped.count), lines), (Ok(2), 6));
     assert!(find(&["memory://codecs/a.lz4".into()], &[]).is_err_and(|error| error.contains("unsupported")));
 }

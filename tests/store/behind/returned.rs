@@ -1,6 +1,6 @@
 //! A member never returns older data than before, and reports when it cannot reach a leader.
 
-use quorate::logic::features::{HEALING, NEWEST};
+use quorate::internal::logic::features::{HEALING, NEWEST};
 use quorate_etcd::logic::status::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

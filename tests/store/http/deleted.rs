@@ -1,8 +1,8 @@
 //! The routes with which the page lists and restores deleted keys.
 
 use quorate::client::{Lifetime, NodeId, Range, ShardId};
+use quorate::internal::sim::simulate;
 use quorate::logic::ids::GroupId;
-use quorate::sim::simulate;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{Lifetime, Range};
-use quorate::sim::simulate;
+use quorate::internal::sim::simulate;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! Misplaced parameters, foreign ETags, and the header of a replayed reply.
 
-use quorate::sim::simulate;
+use quorate::internal::sim::simulate;
 use serde_json::{Value, json};
 
 use super::World;

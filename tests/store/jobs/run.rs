@@ -10,14 +10,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate::Client;
-use quorate::logic::mapreduce::coordinator::JobState;
+use quorate::internal::logic::mapreduce::coordinator::JobState;
+use quorate::internal::logic::mapreduce::problems::FileProblems;
+use quorate::internal::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
+use quorate::internal::logic::mapreduce::report::{OutputPart, Work};
+use quorate::internal::logic::mapreduce::split::{Compression, FileVersion, InputFile, Split};
+use quorate::internal::sim::panics::PanicCollector;
+use quorate::internal::sim::{Cluster, ClusterOptions, Faults, Nemesis, Violation, simulate};
 use quorate::logic::mapreduce::job::{Function, Job, Plan, Setup, TaskId};
-use quorate::logic::mapreduce::problems::FileProblems;
-use quorate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
-use quorate::logic::mapreduce::report::{OutputPart, Work};
-use quorate::logic::mapreduce::split::{Compression, FileVersion, InputFile, Split};
-use quorate::sim::panics::PanicCollector;
-use quorate::sim::{Cluster, ClusterOptions, Faults, Nemesis, Violation, simulate};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 

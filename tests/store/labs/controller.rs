@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use quorate::logic::cluster::{ClusterChange, ClusterMap};
+use quorate::internal::logic::cluster::{ClusterChange, ClusterMap};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
 use tokio::task::spawn_local;
 

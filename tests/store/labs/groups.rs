@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate::logic::cluster::{ClusterChange, ClusterMap, Groups as Nodes};
+use quorate::internal::logic::cluster::{ClusterChange, ClusterMap, Groups as Nodes};
+use quorate::internal::logic::kv::Sharding;
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
-use quorate::logic::kv::Sharding;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -22,10 +22,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::internal::logic::kv::op::{Command, Compare, Op, OpResult, Range, Txn, Version};
+use quorate::internal::sim::{Cluster, ClusterOptions};
 use quorate::logic::ids::{GroupId, NodeId};
-use quorate::logic::kv::op::{Command, Compare, Op, OpResult, Range, Txn, Version};
 use quorate::logic::verify::{self, Answer, Operation};
-use quorate::sim::{Cluster, ClusterOptions};
 use quorate::{Client, Error};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};

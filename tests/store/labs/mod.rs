@@ -38,7 +38,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lab::{Lab, Setup};
-use quorate::sim::simulate;
+use quorate::internal::sim::simulate;
 
 /// The maximum virtual duration of a scenario.
 const LIMIT: Duration = Duration::from_secs(120);

@@ -4,14 +4,15 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use quorate::internal::logic::kv::op::{Command, Op, Reply};
+use quorate::internal::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
+use quorate::internal::messages::wire::Packet;
+use quorate::internal::net::faults::LinkFaults;
+use quorate::internal::net::handshake::client_hello;
+use quorate::internal::net::opening::dial;
+use quorate::internal::net::outbound::Outbound;
 use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::kv::op::{Command, Op, Reply};
-use quorate::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
-use quorate::messages::wire::Packet;
-use quorate::net::faults::LinkFaults;
-use quorate::net::handshake::client_hello;
-use quorate::net::opening::dial;
-use quorate::net::{NetSettings, Outbound};
+use quorate::net::NetSettings;
 use tokio::sync::oneshot;
 
 use super::lab::Lab;

@@ -12,8 +12,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate::internal::logic::kv::op::{Command, Compare, Op, OpResult, Reply, Txn};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Command, Compare, Op, OpResult, Reply, Txn};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 

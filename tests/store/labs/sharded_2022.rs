@@ -327,7 +327,7 @@ pub async fn partial(lab: Rc<Lab>) {
     assert!(!data.keys.is_empty());
     lab.shut_down(&[1]);
     let map = lab.begin(leave(&[1, 3])).await;
-    let sharding = quorate::logic::kv::Sharding::new(map.shards);
+    let sharding = quorate::internal::logic::kv::Sharding::new(map.shards);
     let arrived = async {
         for (key, _) in &data.keys {
             while !lab.is_at(sharding.shard_of(key.as_bytes()), &nodes_of(2)) {

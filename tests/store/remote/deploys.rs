@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
-use quorate::sim::handlers::{self, CONNECTIONS, Database, Query, slow_sibling};
+use quorate::internal::sim::handlers::{self, CONNECTIONS, Database, Query, slow_sibling};
 use tokio::task::spawn_local;
 
 use super::*;

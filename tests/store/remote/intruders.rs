@@ -9,13 +9,13 @@ use actix::{Actor, Context, Handler, Message};
 use actix_supervision::{Child, Registry, Tree};
 use bytes::Bytes;
 use quorate::client::{Client, LeaseId, Lifetime};
-use quorate::logic::kv::op::Range;
+use quorate::internal::logic::kv::op::Range;
+use quorate::internal::remote::frame::{Envelope, Failure, Frame, Hello, MAX_FRAME_BYTES, Mode};
+use quorate::internal::remote::tls::Identity;
+use quorate::internal::remote::wire::{self, Reader, Writer};
+use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::net::transport::Transport;
-use quorate::remote::frame::{Envelope, Failure, Frame, Hello, MAX_FRAME_BYTES, Mode};
-use quorate::remote::tls::Identity;
-use quorate::remote::wire::{self, Reader, Writer};
 use quorate::remote::{Bridge, BridgeOptions, RemoteMessage};
-use quorate::sim::{Cluster, ClusterOptions, simulate};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

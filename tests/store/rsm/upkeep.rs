@@ -146,7 +146,7 @@ fn a_clock_that_is_ahead_of_the_store_does_not_freeze_the_time() {
         let cluster = Cluster::start(ClusterOptions::new(1, 1));
         let right = cluster.client("right", |_| {}).await.expect("the client starts");
         // It has the real clock, and the simulation begins in 1970.
-        let endpoints = [quorate::sim::cluster::address(NodeId(1))];
+        let endpoints = [quorate::internal::sim::cluster::address(NodeId(1))];
         let options =
             ClientOptions { transport: cluster.network().host("wrong"), ..ClientOptions::new(endpoints) };
         let wrong = Client::local(options).await.expect("the client starts");

@@ -49,7 +49,6 @@
 
 mod backlog;
 mod commit;
-mod round_id;
 pub mod config;
 mod durability;
 mod election;
@@ -69,6 +68,7 @@ mod progress;
 mod quorum;
 mod read;
 mod replica;
+mod round_id;
 mod snapshot;
 mod start;
 pub mod status;

@@ -24,8 +24,8 @@
 //! * While there are parts without `_SUCCESS`, `_attempts` is not empty, so other jobs refuse to read them.
 
 mod commit;
-mod open_uploads;
 mod copying;
+mod open_uploads;
 mod records;
 mod replacement;
 #[cfg(test)]

@@ -51,8 +51,8 @@
 //! # }
 //! ```
 
-use std::fmt::NumBuffer;
 use std::collections::BTreeMap;
+use std::fmt::NumBuffer;
 
 use super::{builtin, hadoop_classes};
 use crate::logic::failure::TaskFailure;

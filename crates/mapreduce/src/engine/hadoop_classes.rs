@@ -1,7 +1,7 @@
 //! The Java classes that jobs of Hadoop Streaming name instead of commands: the identity mapper, and `aggregate`.
 
-use std::fmt::NumBuffer;
 use std::collections::BTreeMap;
+use std::fmt::NumBuffer;
 
 use super::function::{Emit, FunctionResult, Functions, Mapper, Record, Reducer, Values};
 use crate::logic::streaming::cut;

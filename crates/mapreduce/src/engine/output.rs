@@ -78,6 +78,7 @@ impl OutputDirectory {
     }
 
     /// Returns the directory of a running job. Does not access the disk.
+    #[doc(hidden)]
     pub fn open_existing(path: &Path) -> Self {
         Self { path: path.to_path_buf() }
     }
@@ -88,6 +89,7 @@ impl OutputDirectory {
     }
 
     /// Returns the directory for files of attempts.
+    #[doc(hidden)]
     pub fn attempts(&self) -> PathBuf {
         self.path.join(ATTEMPTS)
     }
@@ -96,6 +98,7 @@ impl OutputDirectory {
     ///
     /// # Errors
     /// If a file system operation fails.
+    #[doc(hidden)]
     pub fn commit(&self, file: &Path, name: &str) -> Result<PathBuf, TaskFailure> {
         let target = self.path.join(name);
         if !target.exists() {
@@ -109,6 +112,7 @@ impl OutputDirectory {
     ///
     /// # Errors
     /// If a file system operation fails.
+    #[doc(hidden)]
     pub fn succeed(&self) -> Result<(), TaskFailure> {
         // A cancelled attempt may still be writing there. A leftover directory does no harm.
         let _ = fs::remove_dir_all(self.attempts());
@@ -123,6 +127,7 @@ impl OutputDirectory {
     }
 
     /// Returns whether the output is marked as complete.
+    #[doc(hidden)]
     pub fn is_complete(&self) -> bool {
         self.path.join(SUCCESS).exists()
     }
@@ -132,6 +137,7 @@ impl OutputDirectory {
     ///
     /// # Errors
     /// If a file system operation fails.
+    #[doc(hidden)]
     pub fn remove_incomplete(&self) -> io::Result<()> {
         if self.is_complete() { Ok(()) } else { fs::remove_dir_all(&self.path) }
     }

@@ -164,6 +164,7 @@ fn check_skipped(job: &Job, FileProblems { count, first }: &FileProblems) -> Res
 }
 
 /// Planning on a separate thread, because a slow file system or a sampled mapper can block.
+#[doc(hidden)]
 pub struct Planning<T> {
     control: Arc<Control>,
     planned: Receiver<Result<T, String>>,

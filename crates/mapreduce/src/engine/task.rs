@@ -27,6 +27,7 @@ use crate::logic::stores::StoreVariables;
 
 /// An attempt of a task.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Task {
     /// The settings that all tasks of the job share.
     pub setup: Arc<Setup>,
@@ -91,6 +92,7 @@ impl<'a> RunningTask<'a> {
 
 /// The environment of an attempt.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct Env {
     /// The directory for temporary files and map output. Only this attempt uses it. The caller creates and removes it.
     pub scratch: PathBuf,
@@ -108,6 +110,7 @@ const RESERVED: usize = 40 << 20;
 const MIN_TASK_MEMORY: usize = 8 << 20;
 
 /// Returns each slot's share of a worker's memory, in bytes. It is at least 8 MiB, however small the worker's memory.
+#[doc(hidden)]
 pub fn memory_for_slot(worker_bytes: usize, slots: usize) -> usize {
     (worker_bytes.saturating_sub(RESERVED) / slots.max(1)).max(MIN_TASK_MEMORY)
 }
@@ -118,6 +121,7 @@ pub fn memory_for_slot(worker_bytes: usize, slots: usize) -> usize {
 /// glibc raises its mmap threshold whenever such a buffer is freed, and then keeps freed memory in one arena for each
 /// thread. This raised the peak of a worker with a budget of 64 MiB from 48 to 99 MiB. Setting the threshold disables
 /// the adjustment. Other C libraries do not need this.
+#[doc(hidden)]
 pub fn return_freed_memory() {
     // SAFETY: it changes one setting of the allocator, which does its own locking.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -149,6 +153,7 @@ pub fn allow_huge_pages(command: &mut std::process::Command) {
 ///
 /// A merge opens the output of many map tasks at once, and a node has a connection for each client. If the limit cannot
 /// be raised, it stays as it is, and merges need more passes.
+#[doc(hidden)]
 pub fn raise_open_file_limit() {
     /// macOS starts processes with 256 files and no maximum, but may refuse a limit above its `OPEN_MAX`.
     const OPEN_MAX: u64 = 10_240;
@@ -161,12 +166,14 @@ pub fn raise_open_file_limit() {
 }
 
 /// Returns how many files this process may have open at once.
+#[doc(hidden)]
 pub fn open_file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// The output of a successful attempt.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct TaskOutput {
     /// A file of the job's output in [`Env::attempts`], which is durable, or map output in [`Env::scratch`]. The caller
     /// moves it to its final place.
@@ -216,6 +223,7 @@ impl Control {
     }
 
     /// Returns the current progress.
+    #[doc(hidden)]
     pub fn progress(&self) -> Progress {
         if self.unread.has_changed() {
             self.step();
@@ -233,6 +241,7 @@ impl Control {
     ///
     /// # Errors
     /// With [`Cause::Cancelled`](crate::logic::failure::Cause).
+    #[doc(hidden)]
     pub fn check(&self) -> Result<(), TaskFailure> {
         if self.is_cancelled() { Err(TaskFailure::cancelled()) } else { Ok(()) }
     }
@@ -255,6 +264,7 @@ impl Control {
 
     /// Records a step. Two concurrent calls may count as one.
     #[inline]
+    #[doc(hidden)]
     pub fn step(&self) {
         self.steps.store(self.steps.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
@@ -303,6 +313,7 @@ impl Control {
 
 /// Cancels a task when it is dropped.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct CancelOnDrop(pub Arc<Control>);
 
 impl Drop for CancelOnDrop {
@@ -315,6 +326,7 @@ impl Drop for CancelOnDrop {
 ///
 /// # Errors
 /// Those of `attempt`, and panics.
+#[doc(hidden)]
 pub fn catch_panics<T, E: From<TaskFailure>>(attempt: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     catch(attempt).map_err(|panic| TaskFailure::function(format!("the function {panic}")))?
 }

@@ -253,6 +253,7 @@ impl Setup {
     /// Adds the input to the error of a failed map task, unless the error has the name of one of its files.
     ///
     /// The errors of Quorate's tasks and coordinators do not need this: they name the input where it matters.
+    #[doc(hidden)]
     pub fn locate(&self, splits: &[Split], attempt: Attempt, why: String) -> String {
         let is_named = |split: &Split| split.ranges().flatten().any(|range| why.contains(&range.file));
         match splits.get(attempt.task.index as usize) {

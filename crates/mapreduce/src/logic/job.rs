@@ -12,9 +12,11 @@ use super::split::Split;
 use super::stores::check_output;
 
 /// The maximum number of reducers. Each map output has an index entry for every reducer.
+#[doc(hidden)]
 pub const MAX_REDUCERS: u32 = 10_000;
 
 /// The empty file that marks the output as complete.
+#[doc(hidden)]
 pub const SUCCESS: &str = "_SUCCESS";
 
 /// A job as the user describes it. Serializable, so that it can be stored and sent to workers.
@@ -88,6 +90,7 @@ impl Job {
     }
 
     /// Returns whether the mapper, combiner or reducer is a command.
+    #[doc(hidden)]
     pub fn runs_commands(&self) -> bool {
         self.commands().next().is_some()
     }
@@ -101,6 +104,7 @@ impl Job {
     }
 
     /// Returns the separator between key and value in the output.
+    #[doc(hidden)]
     pub fn output_separator(&self) -> u8 {
         match self.output.form {
             Form::Parts => self.fields.separator,
@@ -253,6 +257,7 @@ impl Form {
 
 /// The value in a line `key TAB` of a command. The value of a line without a tab is empty instead, so that both lines
 /// are written as they were read. Other values of commands contain no line ending.
+#[doc(hidden)]
 pub const EMPTY_VALUE: &[u8] = b"\n";
 
 /// Divides an output line of a command into fields. The first fields are the key, the rest is the value.
@@ -384,16 +389,19 @@ impl Setup {
     }
 
     /// Returns whether the job has no reducers, so that the output of the mappers is that of the job.
+    #[doc(hidden)]
     pub fn is_map_only(&self) -> bool {
         self.reducers == 0
     }
 
     /// Returns whether a task writes a file of the job's output, and not map output for reducers.
+    #[doc(hidden)]
     pub fn writes_output(&self, task: TaskId) -> bool {
         task.phase == Phase::Reduce || self.is_map_only()
     }
 
     /// Returns a file name for the output of an attempt that has not been accepted.
+    #[doc(hidden)]
     pub fn attempt_file(&self, attempt: Attempt) -> String {
         format!("{}-{attempt}", self.id)
     }

@@ -87,6 +87,7 @@ impl Job {
     }
 
     /// Returns how the files of the output are named.
+    #[doc(hidden)]
     pub fn naming(&self) -> Naming {
         // A job with invalid options has no output.
         self.options().unwrap_or_default().naming(self.output.form)

@@ -273,11 +273,10 @@ impl Collector {
                 let page = match reader.next().await {
                     Ok(None) => return Ok(true),
                     Ok(Some(page)) if page.oldest <= part.after => page,
-                    Ok(Some(_))
-                    | Err(ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. }) => {
+                    Ok(Some(_)) | Err(ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. }) => {
                         return Ok(false);
                     }
-                    Err(error) => return Err(ArchiveError::Cluster(error.into())),
+                    Err(error) => return Err(ArchiveError::Cluster(error)),
                 };
                 let (blocks, leases) = &mut *shared.borrow_mut();
                 let mut changes = Vec::with_capacity(page.entries.len());

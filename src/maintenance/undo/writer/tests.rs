@@ -9,7 +9,8 @@ use crate::logic::kv::op::{Audit, Range, Revision, Revisions};
 use crate::maintenance::undo::{Selection, from_history};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::node::config::Config;
-use crate::sim::{Cluster, ClusterOptions, simulate};
+use crate::sim::cluster::{Cluster, ClusterOptions};
+use crate::sim::simulate;
 
 const MIB: u64 = 1 << 20;
 const MINUTE: Duration = Duration::from_secs(60);

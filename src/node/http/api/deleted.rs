@@ -17,8 +17,8 @@ use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::json_of_name;
 use crate::client::{
-    Compare, Lifetime, Op, OpResult, Range, Relation, Revision, Revisions, ShardId, Target,
-    Txn, without_position,
+    Compare, Lifetime, Op, OpResult, Range, Relation, Revision, Revisions, ShardId, Target, Txn,
+    without_position,
 };
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Audit, AuditEntry, AuditPage};
@@ -205,7 +205,9 @@ impl Call {
                 }
                 Err(ClerkError::Compacted { .. }) => round.failures.push((asked.shard, lost())),
                 Err(
-                    error @ (ClerkError::PermissionDenied(_) | ClerkError::Invalid(_) | ClerkError::FutureRevision { .. }),
+                    error @ (ClerkError::PermissionDenied(_)
+                    | ClerkError::Invalid(_)
+                    | ClerkError::FutureRevision { .. }),
                 ) => return Err(error.into()),
                 Err(error) => round.failures.push((asked.shard, error.into())),
             }

@@ -6,11 +6,11 @@ use axum::response::{IntoResponse, Response};
 use memchr::memmem::Finder;
 use serde_json::json;
 
-use crate::logic::clerk_error::ClerkError;
 use super::error::Error;
 use super::{Call, JSON};
+use crate::client::Range;
 use crate::client::level::json_of_name;
-use crate::client::{Range};
+use crate::logic::clerk_error::ClerkError;
 
 /// A request ends after this many names or bytes of names, or with this many matches.
 const MAX_SEARCHED: u64 = 50_000;

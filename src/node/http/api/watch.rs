@@ -142,7 +142,11 @@ impl Call {
             // A status tells of a cursor that is too old. After an error event, a browser would try again forever.
             for (shard, after) in watch.cursor().revisions().filter(|_| position.is_some()) {
                 let first = Changes { max_bytes: 1, ..Changes::of(&range, after) };
-                self.client.with_shard(shard).read(Op::Changes(Box::new(first))).await.map_err(Error::of_watch)?;
+                self.client
+                    .with_shard(shard)
+                    .read(Op::Changes(Box::new(first)))
+                    .await
+                    .map_err(Error::of_watch)?;
             }
             Source::Changes(Box::new(watch))
         };

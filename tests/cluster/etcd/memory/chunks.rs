@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::internal::logic::kv::op::Op;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Op;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

@@ -58,7 +58,8 @@ impl Replacement {
             TaskFailure::permanent(format!("{failure}; the new output is in {}", self.staged_url()))
         })?;
         let copied = if open_uploads::is_accepted(&session)? {
-            open_uploads::replace(&session, &earlier, has_input).map(|()| Copied::Whole { has_emptied: false })?
+            open_uploads::replace(&session, &earlier, has_input)
+                .map(|()| Copied::Whole { has_emptied: false })?
         } else {
             self.copy_into_place(&session, &parts(&earlier))?
         };
