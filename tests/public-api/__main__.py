@@ -13,7 +13,9 @@ from pathlib import Path
 LIST = Path(__file__).with_name("items.txt")
 # The members that a type or trait defines. The implementations of traits follow them on the page.
 MEMBER = re.compile(r'<section id="(?:method|tymethod|associatedconstant|associatedtype)\.(\w+)')
-END_OF_MEMBERS = re.compile(r'id="(?:trait-implementations|synthetic-implementations|foreign-impls|implementors|deref-)')
+END_OF_MEMBERS = re.compile(
+    r'id="(?:trait-implementations|synthetic-implementations|foreign-impls|implementors|deref-)'
+)
 
 
 def items(crate: Path) -> Iterator[str]:
