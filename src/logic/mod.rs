@@ -1,8 +1,8 @@
 //! Pure state machines: they make decisions without I/O.
 //!
 //! This module only re-exports them. Most are in the crate [`quorate_logic`], whose documentation gives the reading
-//! order and the rules for all. Those of the etcd port are in `quorate-etcd`, and those of MapReduce in
-//! `quorate-mapreduce`.
+//! order and the rules for all. The state machines of the etcd port are in `quorate-etcd`, and the MapReduce
+//! coordinator is in `quorate-mapreduce`.
 
 pub(crate) use actix_supervision::restart;
 #[cfg(feature = "server")]
