@@ -1,4 +1,4 @@
-//! The inner layers, for Quorate's own tests, benchmarks, fuzz targets, program and Python package.
+//! The inner layers, for Quorate's own tests, benchmarks, fuzz targets and program.
 //!
 //! Nothing here is promised: any release may change it.
 

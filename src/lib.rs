@@ -136,7 +136,7 @@
 //! * `cli`: the commands of the `quorate` binary.
 //! * [`job`]: MapReduce jobs of the user, whose programs have the command line of `quorate mr run`.
 //!
-//! Quorate's own tests and its Python package reach the inner layers through a hidden module, which promises nothing.
+//! Quorate's own tests reach the inner layers through a hidden module, which promises nothing.
 
 // The layers have private items that only the layers above them use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
