@@ -158,7 +158,6 @@ fn details(machine: &Summary) -> String {
         ("position", machine.position.to_string()),
         ("log", format!("{} in {}", size_text(machine.log_bytes), counted(machine.log_entries, "key"))),
         ("snapshot", machine.snapshot_position.map_or("none".to_owned(), snapshot)),
-        ("encodings", if machine.allows_exact_encoding { "plain, exact" } else { "plain" }.to_owned()),
         ("state", condition(machine).to_owned()),
     ];
     aligned(&rows.map(|(label, value)| [label.to_owned(), value]))

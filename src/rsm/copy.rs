@@ -106,11 +106,6 @@ impl<M: StateMachine> Copy<M> {
         matches!(self.phase, Phase::Following { .. })
     }
 
-    /// A machine that this release creates allows it from the start.
-    fn allows_exact_encoding(&self) -> bool {
-        self.marks.is_exact || self.created == 0
-    }
-
     /// Returns the store for a request that ends at a deadline.
     fn store_until(&self, deadline: Duration) -> Store {
         let timeout =
@@ -228,7 +223,6 @@ impl<M: StateMachine> Copy<M> {
             log_bytes: progress.log_bytes.saturating_sub(manifest.progress.log_bytes),
             snapshot: (manifest.segment > 0).then_some(snapshot),
             snapshot_error: self.snapshots.error.clone(),
-            allows_exact_encoding: self.allows_exact_encoding(),
             stopped: None,
         }));
     }

@@ -66,7 +66,7 @@ impl Keys {
         self.key("type")
     }
 
-    /// Exists if commands and snapshots may have the exact encoding.
+    /// Without this key, a copy of 0.8.0 refuses to write values that need the exact encoding.
     pub fn exact(&self) -> Bytes {
         self.key("is-exact")
     }
@@ -249,7 +249,6 @@ pub(super) struct Marks {
     pub manifest_revision: Revision,
     pub is_claimed: bool,
     pub description: Option<Arc<Description>>,
-    pub is_exact: bool,
     /// The segment for which each flag was last set.
     pub flags: [Option<u64>; Flag::ALL.len()],
 }
@@ -270,7 +269,6 @@ impl Marks {
                 self.head = number(record)?;
                 self.created = record.map_or(0, |record| record.created);
             }
-            b"is-exact" => self.is_exact = record.is_some(),
             b"type" => {
                 let description = record.map(|record| decode("the type of the machine", &record.value));
                 self.description = description.transpose()?.map(Arc::new);

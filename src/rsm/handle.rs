@@ -90,26 +90,6 @@ impl<M: StateMachine> Replicated<M> {
         self.write(None).await.map(drop)
     }
 
-    /// Lets a machine that Quorate 0.3.0 has created take the values that MessagePack cannot carry, such as
-    /// `Some(None)`. Later machines take them from the start. Call this when no process uses that release any more: its
-    /// copies stop at the first such value.
-    ///
-    /// # Errors
-    /// See [`Error`]. It is safe to repeat.
-    pub async fn allow_exact_encoding(&self) -> Result<(), Error> {
-        let store =
-            Store { client: self.store.client.with_deadline(self.deadline), keys: self.store.keys.clone() };
-        // The copy learns of the key through its watch, and each query gives that a round trip to catch up.
-        self.query(|_| ()).await?;
-        if !self.status().allows_exact_encoding {
-            store.allow_exact().await?;
-        }
-        while !self.status().allows_exact_encoding {
-            self.query(|_| ()).await?;
-        }
-        Ok(())
-    }
-
     /// Returns the version and the position of this copy, and the state of its log. It asks nothing, and never waits.
     pub fn status(&self) -> Status {
         let status = self.shared.status.lock().clone().and_then(Result::ok);

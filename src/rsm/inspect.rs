@@ -29,7 +29,6 @@ pub(crate) struct Summary {
     pub has_failed_snapshot: bool,
     /// Whether a copy has reported that its overdue snapshot would erase data.
     pub has_blocked_snapshots: bool,
-    pub allows_exact_encoding: bool,
     /// Why its keys cannot be read. The other fields are then empty.
     pub damage: Option<String>,
 }
@@ -84,7 +83,6 @@ fn summarize(log: &Log) -> Result<Summary, Reason> {
         has_failed_snapshot: marks.segment.saturating_sub(marks.manifest.segment)
             > u64::from(marks.is_claimed),
         has_blocked_snapshots: marks.has(Flag::Blocked) && !marks.has(Flag::MayDrop),
-        allows_exact_encoding: marks.is_exact,
         ..Summary::default()
     };
     for stored in log.after(progress.entries) {

@@ -34,11 +34,6 @@ pub(super) enum CodecError {
     #[error(transparent)]
     Encoding(#[from] encoding::Error),
     #[error(
-        "it needs the exact encoding, as `Some(None)` does, and Quorate 0.3.0 has created this machine; call \
-         `allow_exact_encoding()` when every process has a later release"
-    )]
-    NeedsExact,
-    #[error(
         "this code has ignored some data at position {0}, which a snapshot would erase; run a copy with the code that \
          has written it, or drop it: run `quorate machine drop-unknown`, or raise VERSION and call `upgrade()`"
     )]

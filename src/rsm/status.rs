@@ -16,8 +16,6 @@ pub struct Status {
     pub snapshot: Option<Snapshot>,
     /// Why this copy could not write the snapshot that is due. The next snapshot of any copy clears it.
     pub snapshot_error: Option<String>,
-    /// Whether the machine takes values that need the [exact encoding](super::Replicated::allow_exact_encoding).
-    pub allows_exact_encoding: bool,
     /// Why the copy has stopped, if it has.
     pub stopped: Option<Reason>,
 }

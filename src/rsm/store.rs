@@ -206,13 +206,6 @@ impl Store {
         }
     }
 
-    /// Lets an existing machine have values with the exact encoding.
-    pub async fn allow_exact(&self) -> Result<(), ClerkError> {
-        let compare = vec![Compare::version(self.keys.head(), 0)];
-        let or_else = vec![put(self.keys.exact(), Bytes::new())];
-        self.client.txn(Txn { compare, then: Vec::new(), or_else }).await.map(drop)
-    }
-
     /// Begins a new segment, unless the marks are out of date, and deletes the chunks of unfinished snapshots.
     pub async fn claim(&self, marks: &Marks, patience: Duration) -> Result<Option<SnapshotClaim>, Failure> {
         let segment = marks.segment + 1;

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Copy, Stage};
-use crate::encoding::{Digest, is_exact};
+use crate::encoding::Digest;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::format::{Flag, Manifest, Marks};
@@ -264,9 +264,6 @@ impl<M: StateMachine> Copy<M> {
         let (snapshot, digest) = encoded?;
         self.state_mut().bytes = snapshot.len() as u64;
         self.comparisons.remember(self.entries(), digest);
-        if is_exact(&snapshot) && !self.allows_exact_encoding() {
-            return Err(CodecError::NeedsExact);
-        }
         Ok((snapshot, digest))
     }
 

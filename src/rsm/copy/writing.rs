@@ -9,14 +9,13 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Copy;
-use crate::encoding::{is_exact, variant_of};
+use crate::encoding::variant_of;
 use crate::logic::clerk_error::ClerkError;
 use crate::messages::admin::Usage;
 use crate::rsm::StateMachine;
 use crate::rsm::calls::Batch;
 use crate::rsm::format::{self, Entry, Stored};
 use crate::rsm::room::{Fit, Room};
-use crate::rsm::state::CodecError;
 use crate::rsm::store::{Failure, is_too_large, may_pass};
 
 /// The entries that are written at a time. Further commands wait, and so share the next entry. With fewer, most callers
@@ -144,9 +143,6 @@ impl<M: StateMachine> Copy<M> {
 
     /// Checks that the command does not stop copies with older code.
     fn check_readable(&self, command: &[u8]) -> Result<(), ClerkError> {
-        if is_exact(command) && !self.allows_exact_encoding() {
-            return Err(CodecError::NeedsExact.of_command());
-        }
         let Some(description) = &self.marks.description else { return Ok(()) };
         let version = self.state().progress.version;
         match self.identity.early_variant(&description.identity, version, command) {
@@ -282,7 +278,6 @@ impl<M: StateMachine> Copy<M> {
                     if copy.created == 0 {
                         copy.created = head.created;
                         copy.marks.description = description.map(Arc::new);
-                        copy.marks.is_exact = true;
                     }
                     copy.writes.segment = entry.segment;
                     copy.writes.has_written = true;

@@ -10,7 +10,6 @@ use sample::{COMMANDS, NAME, Sample};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(ClientOptions::new(std::env::args().skip(1))).await?;
     let copy = client.replicate::<Sample<1>>(NAME).await?;
-    copy.allow_exact_encoding().await?;
     for command in COMMANDS {
         copy.submit(command).await?;
     }

@@ -73,7 +73,7 @@ fn nested_options_and_addresses_return_from_the_log_and_from_a_snapshot() {
 }
 
 #[test]
-fn a_machine_of_an_earlier_release_gets_a_type_and_keeps_its_encoding_until_it_is_told() {
+fn a_machine_of_an_earlier_release_gets_a_type_and_takes_every_value() {
     on_one_node(async |client| {
         open::<Register<Task>>(&client).await.submit(Task::New).await.expect("the store serves");
         for key in ["m/{m}/type", "m/{m}/is-exact"] {
@@ -82,8 +82,6 @@ fn a_machine_of_an_earlier_release_gets_a_type_and_keeps_its_encoding_until_it_i
         let task = open::<Register<Task>>(&client).await;
         repeat(&task, Task::default).await;
         assert_eq!(count_keys(&client, "type").await, 1);
-        assert_invalid(task.submit(done()).await, "allow_exact_encoding");
-        task.allow_exact_encoding().await.expect("the store serves");
         assert_eq!(task.submit(done()).await, Ok(()));
     });
 }
