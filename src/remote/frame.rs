@@ -92,14 +92,6 @@ impl Envelope {
     }
 }
 
-/// The version of the protocol on a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
-    First,
-    /// It has the frames from `Deadline` on.
-    Second,
-}
-
 /// What the caller waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

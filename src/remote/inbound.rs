@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::bridge::Shared;
 use super::frame::{
-    Envelope, Failure, Frame, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_OPEN_ASKS, Mode, OVERHEAD_BYTES, Version,
+    Envelope, Failure, Frame, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_OPEN_ASKS, Mode, OVERHEAD_BYTES,
     WINDOW_BYTES,
 };
 use super::places::Share;
@@ -45,7 +45,6 @@ const MAX_ANSWERED: usize = 128;
 pub(super) struct Peer {
     pub address: String,
     pub public_key: Bytes,
-    pub version: Version,
     /// The round-trip time, estimated as the duration of the TLS handshake.
     pub round_trip: Duration,
 }
@@ -56,8 +55,8 @@ pub(super) async fn accept(shared: Arc<Shared>, accepted: NewConnection) {
     let began = Instant::now();
     let handshake = async { shared.identity.accept(arrival.opening.await?.0).await };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok((stream, public_key, version)) => {
-            let peer = Peer { address: arrival.remote, public_key, version, round_trip: began.elapsed() };
+        Ok((stream, public_key)) => {
+            let peer = Peer { address: arrival.remote, public_key, round_trip: began.elapsed() };
             serve(shared, stream, peer).await
         }
         Err(error) => tracing::debug!(remote = arrival.remote, %error, "TLS handshake failed"),
@@ -186,7 +185,7 @@ impl Inbound<'_> {
     async fn run(&mut self, reader: &mut Reader) -> io::Result<()> {
         let mut closing = pin!(self.admission.closing.raised());
         let mut has_announced_stop = false;
-        let mut owes_receipt = self.peer.version == Version::Second;
+        let mut owes_receipt = true;
         let mut heartbeats = ticks(HEARTBEAT_INTERVAL);
         let mut has_more = true;
         loop {
@@ -362,9 +361,7 @@ impl Inbound<'_> {
     }
 
     fn give_credit(&mut self, cost: usize) {
-        if self.peer.version == Version::Second {
-            self.credit += cost;
-        }
+        self.credit += cost;
         if self.credit >= WINDOW_BYTES / 8 {
             self.writer.push(&Frame::Credit(std::mem::take(&mut self.credit) as u64));
         }

@@ -17,7 +17,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bridge::Shared;
-use super::frame::{Failure, Frame, Hello, MAX_FRAME_BYTES, Version};
+use super::frame::{Failure, Frame, Hello, MAX_FRAME_BYTES};
 use super::inbound::{self, HANDSHAKE_TIMEOUT, HEARTBEAT_INTERVAL, Peer};
 use super::names::{Name, is_short_lived};
 use super::outbound::{Connection, End, departure};
@@ -321,20 +321,11 @@ impl<'a> Link<'a> {
             _ = departure(&known, member) => return None,
         };
         match attempt {
-            Ok((reader, writer, version)) => {
+            Ok((reader, writer)) => {
                 lane.set_member(Some(member.clone()));
                 outbox.set_obstacle(Reason::Timeout);
                 let member = member.clone();
-                Some(Connection {
-                    member,
-                    known,
-                    lane,
-                    reader,
-                    writer,
-                    version,
-                    is_balanced,
-                    is_closing: false,
-                })
+                Some(Connection { member, known, lane, reader, writer, is_balanced, is_closing: false })
             }
             Err(error) => {
                 outbox.set_obstacle(self.unreachable(member, &error));
@@ -407,24 +398,19 @@ impl<'a> Link<'a> {
         member.contact.public_key == self.links.shared.identity.public_key
     }
 
-    async fn dial(
-        &self,
-        member: &Member,
-        caller: LeaseId,
-        connection: u64,
-    ) -> io::Result<(Reader, Writer, Version)> {
+    async fn dial(&self, member: &Member, caller: LeaseId, connection: u64) -> io::Result<(Reader, Writer)> {
         let shared = &self.links.shared;
         if !is_short_lived(&shared.client, member.lease).await.map_err(io::Error::other)? {
             return Err(io::Error::other("its lease has ended, or is too long"));
         }
-        let (stream, version): (Box<dyn Io>, _) = if self.is_local(member) {
+        let stream: Box<dyn Io> = if self.is_local(member) {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
             let public_key = shared.identity.public_key.clone();
             let address = shared.address.clone();
-            let peer = Peer { address, public_key, version: Version::Second, round_trip: Duration::ZERO };
+            let peer = Peer { address, public_key, round_trip: Duration::ZERO };
             // This task ends when the pipe is closed.
             spawn_local(inbound::serve(shared.clone(), Box::new(far), peer));
-            (Box::new(near), Version::Second)
+            Box::new(near)
         } else {
             let stream = shared.transport.dial(member.address()).await?;
             shared.identity.connect(stream, &member.contact.public_key).await?
@@ -437,7 +423,7 @@ impl<'a> Link<'a> {
         writer.push(&Frame::Hello(hello));
         writer.flush().await?;
         match reader.next(MAX_FRAME_BYTES).await? {
-            Frame::Welcome => Ok((reader, writer, version)),
+            Frame::Welcome => Ok((reader, writer)),
             Frame::Failure(_, Failure::Rejected(text)) => Err(io::Error::other(text)),
             _ => Err(io::Error::other("it does not follow the protocol")),
         }

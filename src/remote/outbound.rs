@@ -4,7 +4,7 @@ use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 
-use super::frame::{Failure, Frame, MAX_FRAME_BYTES, Version};
+use super::frame::{Failure, Frame, MAX_FRAME_BYTES};
 use super::inbound::HEARTBEAT_INTERVAL;
 use super::outbox::Lane;
 use super::task::{Signal, ticks};
@@ -25,7 +25,6 @@ pub(super) struct Connection<'a> {
     pub lane: Lane<'a>,
     pub reader: Reader,
     pub writer: Writer,
-    pub version: Version,
     pub is_balanced: bool,
     /// Whether the provider has announced its stop.
     pub is_closing: bool,
@@ -41,7 +40,7 @@ pub(super) enum End {
 impl Connection<'_> {
     /// Writes messages until `is_done`, and reads their replies. `stop` only wakes it.
     pub async fn exchange(&mut self, stop: &Signal, is_done: impl Fn() -> bool) -> io::Result<End> {
-        let Connection { member, known, lane, reader, writer, version, is_balanced, is_closing } = self;
+        let Connection { member, known, lane, reader, writer, is_balanced, is_closing } = self;
         let mut departed = pin!(departure(known, member));
         let mut stopped = pin!(stop.raised());
         let mut ticks = ticks(HEARTBEAT_INTERVAL);
@@ -60,7 +59,7 @@ impl Connection<'_> {
             }
             if writer.is_open() {
                 let is_suspect = *is_balanced && silent_ticks > SUSPICIOUS_HEARTBEATS;
-                lane.write_to(writer, *version, *is_closing || is_suspect);
+                lane.write_to(writer, *is_closing || is_suspect);
                 // The provider handles all messages before it answers the end of the stream with its own.
                 if *is_closing || is_done() {
                     lane.set_member(None);

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
-use super::frame::{Envelope, Frame, MAX_OPEN_ASKS, Mode, Version, WINDOW_BYTES};
+use super::frame::{Envelope, Frame, MAX_OPEN_ASKS, Mode, WINDOW_BYTES};
 use super::names::Name;
 use super::status::{Counters, Status, count};
 use super::wire::Writer;
@@ -441,7 +441,7 @@ impl Lane<'_> {
     }
 
     /// Writes the cancellations, and the messages for which it is this lane's turn, unless it `pauses`.
-    pub fn write_to(&self, writer: &mut Writer, version: Version, pauses: bool) {
+    pub fn write_to(&self, writer: &mut Writer, pauses: bool) {
         let mut state = self.outbox.state.lock();
         // These come first, so that the provider never counts more open asks than this side.
         for id in state.lane(self.number).cancelled.drain(..) {
@@ -461,13 +461,11 @@ impl Lane<'_> {
                 return;
             };
             let lane = state.lane(self.number);
-            if version == Version::Second {
-                lane.uncredited += envelope.cost();
-                if let (Mode::Ask, Some(expires)) = (envelope.mode, expires) {
-                    let left = expires.duration_since(*now.get_or_insert_with(Instant::now));
-                    // Rounded up, so that the caller gives up first.
-                    writer.push(&Frame::Deadline(u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX)));
-                }
+            lane.uncredited += envelope.cost();
+            if let (Mode::Ask, Some(expires)) = (envelope.mode, expires) {
+                let left = expires.duration_since(*now.get_or_insert_with(Instant::now));
+                // Rounded up, so that the caller gives up first.
+                writer.push(&Frame::Deadline(u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX)));
             }
             writer.push(&Frame::Message(envelope));
             lane.last_id = id;

@@ -22,13 +22,11 @@ use rustls::{
 use tokio::io::join;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::frame::Version;
 use super::wire::Io;
 use crate::net::transport::Stream;
 
 /// Names the protocol and its version in the handshake (ALPN).
-const PROTOCOL: &[u8] = b"quorate-remote/1";
-const SECOND_PROTOCOL: &[u8] = b"quorate-remote/2";
+const PROTOCOL: &[u8] = b"quorate-remote/2";
 
 /// What precedes the 32 bytes of an Ed25519 private key in PKCS #8 (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] =
@@ -57,7 +55,7 @@ impl Identity {
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone())
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key.clone())));
-        client.alpn_protocols = vec![SECOND_PROTOCOL.to_vec(), PROTOCOL.to_vec()];
+        client.alpn_protocols = vec![PROTOCOL.to_vec()];
         client.enable_sni = false;
         client.resumption = Resumption::disabled();
 
@@ -66,7 +64,7 @@ impl Identity {
             .expect("ring supports TLS 1.3")
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
-        server.alpn_protocols = vec![SECOND_PROTOCOL.to_vec(), PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![PROTOCOL.to_vec()];
         server.send_tls13_tickets = 0;
 
         Identity {
@@ -77,27 +75,21 @@ impl Identity {
     }
 
     /// Runs the handshake of a caller. Fails unless the other side has the expected key.
-    pub async fn connect(&self, stream: Stream, expected: &[u8]) -> io::Result<(Box<dyn Io>, Version)> {
+    pub async fn connect(&self, stream: Stream, expected: &[u8]) -> io::Result<Box<dyn Io>> {
         let unused_name = ServerName::try_from("provider").expect("a valid DNS name");
         let tls = self.connector.connect(unused_name, join(stream.reader, stream.writer)).await?;
         if key_of(tls.get_ref().1)? != expected {
             return Err(io::Error::other("another process listens at this address"));
         }
-        let version = version_of(tls.get_ref().1);
-        Ok((Box::new(tls), version))
+        Ok(Box::new(tls))
     }
 
     /// Runs the handshake of a provider. Also returns the public key of the caller.
-    pub async fn accept(&self, stream: Stream) -> io::Result<(Box<dyn Io>, Bytes, Version)> {
+    pub async fn accept(&self, stream: Stream) -> io::Result<(Box<dyn Io>, Bytes)> {
         let tls = self.acceptor.accept(join(stream.reader, stream.writer)).await?;
         let key = key_of(tls.get_ref().1)?;
-        let version = version_of(tls.get_ref().1);
-        Ok((Box::new(tls), key, version))
+        Ok((Box::new(tls), key))
     }
-}
-
-fn version_of(connection: &CommonState) -> Version {
-    if connection.alpn_protocol() == Some(SECOND_PROTOCOL) { Version::Second } else { Version::First }
 }
 
 fn key_of(connection: &CommonState) -> io::Result<Bytes> {

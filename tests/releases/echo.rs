@@ -103,6 +103,7 @@ pub fn remote<M: RemoteMessage>(bridge: &Bridge, name: &str) -> Remote<M> {
 }
 
 /// Tells, sends, asks, cancels and causes failures, and checks the results. The recordings contain exactly these calls.
+#[allow(dead_code, reason = "only `script/share_actors.rs` uses it")]
 pub async fn call(bridge: &Bridge, name: &str) {
     let values = [
         Value::Text("größer".to_owned()),

@@ -38,11 +38,10 @@ struct Hello {
     connection: u64,
 }
 
-/// Makes the calls for a version of the protocol, and stops the provider. The functions get each frame of their side,
+/// Makes the calls, and stops the provider. The functions get each frame of their side,
 /// except for the hello and the heartbeats, and return the frame that the other side receives.
 pub async fn run(
     client: &Client,
-    version: u8,
     from_caller: impl FnMut(Vec<u8>) -> Vec<u8>,
     from_provider: impl FnMut(Vec<u8>) -> Vec<u8>,
 ) {
@@ -51,25 +50,19 @@ pub async fn run(
         let bridge = echo::bind(client).await;
         let caller = Tree::new("caller").child(bridge.child()).start().await.expect("it starts");
         let stop = async { provider.shutdown().await.expect("the provider stops") };
-        if version == 1 {
-            echo::call(&bridge, "relay").await;
-            stop.await;
-        } else {
-            echo::call_across_stop(&bridge, "relay", stop).await;
-        }
+        echo::call_across_stop(&bridge, "relay", stop).await;
         caller.shutdown().await.expect("the caller stops");
     };
-    let both = async { tokio::join!(calls, relay(client, version, from_caller, from_provider)) };
+    let both = async { tokio::join!(calls, relay(client, from_caller, from_provider)) };
     timeout(DEADLINE, both).await.expect("the calls end in time");
 }
 
 async fn relay(
     client: &Client,
-    version: u8,
     from_caller: impl FnMut(Vec<u8>) -> Vec<u8>,
     from_provider: impl FnMut(Vec<u8>) -> Vec<u8>,
 ) {
-    let Identity { public_key, connector, acceptor } = Identity::generate(version);
+    let Identity { public_key, connector, acceptor } = Identity::generate();
     let contact = find_provider(client).await;
     let lease = register(client, "echo/{echo}/callers/", public_key.clone()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");

@@ -23,8 +23,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn generate(version: u8) -> Identity {
-        let protocol = format!("quorate-remote/{version}").into_bytes();
+    pub fn generate() -> Identity {
+        let protocol = b"quorate-remote/2".to_vec();
         let private_key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("a key is generated");
         let signer = any_eddsa_type(&private_key.as_ref().into()).expect("the key is valid");
         let public_key = signer.public_key().expect("an Ed25519 key has a public key").to_vec();

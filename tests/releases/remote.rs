@@ -1,6 +1,6 @@
 //! Gives a caller and a provider of remote actors the frames of each release, and compares the frames that they send.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use common::Cluster;
 use serde::Deserialize;
@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use crate::echo;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
+use crate::recorded::{read_json, releases_after, with_recording};
 use crate::relay::{self, HEADER_BYTES};
 
 const FAILURE: u8 = 8;
 const DEADLINE: u8 = 11;
 
-/// The contents of `remote-frames.json`: what each side has sent, in hexadecimal.
+/// The contents of `remote-frames-2.json`: what each side has sent, in hexadecimal.
 #[derive(Deserialize)]
 struct Frames {
     caller: Vec<String>,
@@ -46,23 +46,14 @@ fn replace(frame: &[u8], recorded: &mut Vec<String>, path: &Path) -> Vec<u8> {
 }
 
 #[actix::test]
-async fn remote_actors_understand_and_send_the_same_frames() {
-    replay(1, "remote-frames", releases_from_level(11)).await;
-}
-
-#[actix::test]
 async fn deadlines_credits_and_receipts_have_the_same_frames() {
-    replay(2, "remote-frames-2", releases_after("2bb2aa3")).await;
-}
-
-async fn replay(version: u8, name: &str, releases: Vec<PathBuf>) {
-    for release in with_recording(name, releases) {
+    let name = "remote-frames-2";
+    for release in with_recording(name, releases_after("2bb2aa3")) {
         let path = release.join(name).with_extension("json");
         let Frames { mut caller, mut provider } = read_json(&path);
         let cluster = Cluster::start(1, "");
         relay::run(
             &cluster.client().await,
-            version,
             |frame| replace(&frame, &mut caller, &path),
             |frame| replace(&frame, &mut provider, &path),
         )

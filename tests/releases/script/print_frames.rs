@@ -16,8 +16,7 @@ fn print(side: &str, frame: Vec<u8>) -> Vec<u8> {
 
 #[actix::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let version = std::env::args().nth(1).ok_or("the version of the protocol is missing")?.parse()?;
-    let client = Client::connect(ClientOptions::new(std::env::args().skip(2))).await?;
-    relay::run(&client, version, |frame| print("caller", frame), |frame| print("provider", frame)).await;
+    let client = Client::connect(ClientOptions::new(std::env::args().skip(1))).await?;
+    relay::run(&client, |frame| print("caller", frame), |frame| print("provider", frame)).await;
     Ok(())
 }

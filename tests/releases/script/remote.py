@@ -7,25 +7,22 @@ from build import Libraries, link_with_both
 from cluster import Cluster, Program, expect, wait_for
 from recording import write_json
 
-# For each version of the protocol. The relay handles the hello (1) and the heartbeats (9) itself.
-RECORDED_KINDS = {
-    1: {"caller": {3, 4, 5, 6}, "provider": {2, 7, 8, 10}},
-    2: {"caller": {3, 5, 11}, "provider": {2, 7, 10, 12, 13}},
-}
+# The relay handles the hello (1) and the heartbeats (9) itself.
+RECORDED_KINDS = {"caller": {3, 5, 11}, "provider": {2, 7, 10, 12, 13}}
 
 
-def record_frames(program: Program, file: Path, libraries: Libraries, version: int) -> None:
+def record_frames(program: Program, file: Path, libraries: Libraries) -> None:
     main = Path(__file__).resolve().with_name("print_frames.rs")
     printer = libraries.link(libraries.directory / main.stem, main)
     with Cluster(groups=[1]) as cluster:
         cluster.start(program)
         cluster.wait_until_healthy(program)
-        done = cluster.execute([str(printer), str(version), *cluster.addresses])
+        done = cluster.execute([str(printer), *cluster.addresses])
         expect(done.returncode, 0, f"exit code of {main.stem} ({done.stderr})")
-    frames: dict[str, list[str]] = {side: [] for side in RECORDED_KINDS[version]}
+    frames: dict[str, list[str]] = {side: [] for side in RECORDED_KINDS}
     for side, frame in map(str.split, done.stdout.splitlines()):
         frames[side].append(frame)
-    for side, kinds in RECORDED_KINDS[version].items():
+    for side, kinds in RECORDED_KINDS.items():
         expect({bytes.fromhex(frame)[0] for frame in frames[side]}, kinds, f"the kinds of frames of the {side}")
     write_json(file, frames)
 

@@ -111,7 +111,7 @@ impl Intruder {
 
     async fn dial(&self, caller: LeaseId) -> Option<(Reader, Writer)> {
         let stream = self.transport.dial(&self.provider.address).await.unwrap();
-        let (stream, _) = self.identity.connect(stream, &self.provider.public_key).await.unwrap();
+        let stream = self.identity.connect(stream, &self.provider.public_key).await.unwrap();
         let (mut reader, mut writer) = wire::split(stream);
         let offer = self.provider.offer;
         self.outboxes.update(|count| count + 1);
