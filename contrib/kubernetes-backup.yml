@@ -71,13 +71,7 @@ spec:
                   #!/bin/sh
                   # Saves a backup in the directory or bucket BACKUPS, and keeps the newest KEEP.
                   set -eu
-                  set -- --config /etc/quorate/config/cluster.toml --timeout 1m
-                  if quorate backup --help | grep -q -e --keep; then exec quorate backup "$BACKUPS" --keep "$KEEP" "$@"; fi
-                  case $BACKUPS in
-                      *://*) echo 'A bucket needs an image of 0.7.0 or later.' >&2 && exit 2 ;;
-                  esac
-                  echo 'No backup is deleted: an image before 0.7.0 cannot tell which ones the new backup replaces.'
-                  exec quorate-backup "$BACKUPS" 999999 "$@"
+                  exec quorate backup "$BACKUPS" --keep "$KEEP" --config /etc/quorate/config/cluster.toml --timeout 1m
               env:
                 - {name: BACKUPS, value: "/backups/"}
                 - {name: KEEP, value: "28"}
@@ -140,9 +134,8 @@ spec:
                 - -c
                 - |
                   #!/bin/sh
-                  # Lists the backups in BACKUPS. An image before 0.7.0 can only list files.
-                  if quorate backup --help | grep -q -e --list; then exec quorate backup "$BACKUPS" --list; fi
-                  exec ls -lh "$BACKUPS"
+                  # Lists the backups in BACKUPS.
+                  exec quorate backup "$BACKUPS" --list
               env:
                 - {name: BACKUPS, value: "/backups/"}
               resources:

@@ -60,7 +60,7 @@ add_manuals() {
     "$root/bin/quorate" generate completions fish >"$share/fish/vendor_completions.d/quorate.fish"
     "$root/bin/quorate" generate completions zsh >"$share/zsh/site-functions/_quorate"
     # Only files that git knows, so that no private key beside a configuration is published.
-    git ls-files -z README.md CHANGELOG.md config docs contrib/{backup.sh,helm,*.service,*.timer,*.yml,*.json} |
+    git ls-files -z README.md CHANGELOG.md config docs contrib/{helm,*.service,*.timer,*.yml,*.json} |
         xargs -0 cp --parents -t "$root"
 }
 

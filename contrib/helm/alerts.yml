@@ -226,10 +226,7 @@ groups:
           summary: Actors on {{ $labels.instance }} restart repeatedly
           description: "`quorate tree` shows the actors and the reasons. Please report panics that are in the log."
       - alert: QuorateCertificateExpires
-        # Nodes before 0.5.0 have only the second metric.
-        expr: >-
-          (quorate_tls_expiry_timestamp_seconds or ignoring (certificate, listener)
-          quorate_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        expr: quorate_tls_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           runbook: docs/troubleshooting.md#quoratecertificateexpires

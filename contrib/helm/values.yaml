@@ -8,7 +8,7 @@ size: 3
 shards: 1
 clusterId: ""
 
-# Keeps the cluster at this feature level, so that it can go back to an earlier image: 12 for 0.6.0, and 11 for 0.5.0.
+# Keeps the cluster at this feature level, so that it can go back to an earlier image: 13 for 0.8.0.
 # Set it before or together with the new image. 0 ends the hold, and with it the way back.
 holdLevel: 0
 

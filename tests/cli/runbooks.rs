@@ -1,4 +1,4 @@
-//! Runs `contrib/backup.sh`, and follows `docs/runbooks.md`.
+//! Follows `docs/runbooks.md`.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,6 @@ fn bash(script: &str) -> Command {
     let mut command = Command::new("bash");
     command.arg("-euc").arg(format!("trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}"));
     command.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap_or_default()));
-    command.env("SCRIPT", project_file("contrib/backup.sh"));
     command
 }
 
@@ -41,34 +40,10 @@ fn steps<const N: usize>(heading: &str) -> [String; N] {
 #[tokio::test]
 async fn a_drill_restores_a_scheduled_backup() {
     let (_cluster, _spare, operator) = start().await;
-    operator.run(r#""$SCRIPT" backups 1"#);
+    operator.run("quorate backup backups/ --keep 1");
     operator.run(MISTAKE);
     let [restore, count, stop] = steps("Run a restore drill");
     let output = operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{stop}"));
     assert_eq!(output.lines().last(), Some("5"), "{output}");
     assert_eq!(operator.run("quorate range"), "app/b\tnewer\nother\tkept\n", "a drill changes nothing");
-}
-
-#[tokio::test]
-async fn the_backup_script_keeps_its_arguments_and_exit_codes() {
-    let (_cluster, _spare, operator) = start().await;
-    operator.run(r#""$SCRIPT" 'b s' 2; "$SCRIPT" 'b s/' 2; touch 'b s/quorate-by-hand.backup'"#);
-    let list = || operator.run("ls 'b s'");
-    let before = list();
-    for (script, expected) in [
-        (r#""$SCRIPT" 'b s' 0"#, 2),
-        (r#""$SCRIPT" 'b s' many"#, 2),
-        (r#""$SCRIPT" 'b s' 1 --endpoints $DRILL --timeout 100ms"#, 3),
-        (r#""$SCRIPT" '' 1"#, 1),
-        (r#"flock 'b s/.lock' "$SCRIPT" 'b s' 1"#, 1),
-    ] {
-        operator.ends(script, expected);
-        assert_eq!(list(), before, "{script}");
-    }
-
-    let output = operator.run(r#""$SCRIPT" 'b s' 2"#);
-    let (oldest, kept) = before.split_once('\n').expect("there are three files");
-    assert!(output.contains("verified /") && output.contains(&format!("/b s/{oldest}\n")), "{output}");
-    let after = list();
-    assert!(after.lines().count() == 3 && kept.lines().all(|name| after.contains(name)), "{after}");
 }

@@ -96,7 +96,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tests/interop", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
     parser.add_argument("--binary", type=Path, default=target / "debug/quorate", help="the program to test")
-    parser.add_argument("--old-binary", type=Path, help="0.6.0, for chart-way-back (default: built from git)")
+    parser.add_argument("--old-binary", type=Path, help="0.8.0, for chart-way-back (default: built from git)")
     parser.add_argument("--tools", type=Path, default=target / "interop", help="where programs are unpacked")
     parser.add_argument("--etcd", type=Path, help="a folder with etcd and its tools (default: PATH, or else Debian's)")
     parser.add_argument(

@@ -6,15 +6,15 @@ import time
 import urllib.request
 from pathlib import Path
 
-from containers import IMAGE, ROOT, build, build_image, docker
+from containers import IMAGE, ROOT, build_image, docker
 from helm import DEFAULTS, Release, backup_names, kubernetes
 from launcher import OPENER, wait_for
 from pods import Pods
 from support import Context, execute, expect, expect_words
 
-# 0.6.0, which has neither buckets nor holds.
-OLD_RELEASE = "c3af60e"
-OLD_LEVEL = 12
+# 0.8.0
+OLD_RELEASE = "ed40f96"
+OLD_LEVEL = 13
 OLD_IMAGE = "quorate-test-old"
 URL = "s3://backups/db"
 
@@ -22,7 +22,7 @@ URL = "s3://backups/db"
 def start_bucket(pods: Pods) -> str:
     """Starts a server with S3's API at the host's address in the network of the pods. Returns the values for it."""
     context = pods.network.context
-    python = context.python_with("moto[s3]==5.2.1", "flask==3.1.3", "flask-cors==6.0.2")
+    python = context.python_with("moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.2")
     host, port = pods.network.subnet[1], context.port()
     context.start("moto", [python, "-m", "moto.server", f"--host={host}", f"--port={port}"])
     create = urllib.request.Request(f"http://{host}:{port}/backups", method="PUT")
@@ -140,33 +140,21 @@ def old_program(context: Context) -> Path:
     return Path(target) / "releases" / OLD_RELEASE / "quick/quorate"
 
 
-def build_old_image(context: Context) -> None:
-    build_image(context, OLD_IMAGE, binary=old_program(context))
-    script = context.directory / "data/old/quorate-backup"
-    script.parent.mkdir()
-    script.write_text(execute(["git", "show", f"{OLD_RELEASE}:contrib/backup.sh"], cwd=ROOT))
-    script.chmod(0o755)
-    build(context, "-t", OLD_IMAGE, "-f", "-", script.parent, stdin=f"FROM {OLD_IMAGE}\nCOPY . /usr/local/bin/")
-
-
 def run_way_back(context: Context) -> str:
-    build_old_image(context)
+    build_image(context, OLD_IMAGE, binary=old_program(context))
     with kubernetes(context) as pods:
         release = Release(pods, "db")
         release.install(f"size=1,image={OLD_IMAGE}")
         release.run("quorate", "put", "app/key", "kept")
         release.upgrade(f"image={IMAGE},holdLevel={OLD_LEVEL},backup.enabled=true,backup.keep=1")
         release.check(0)
-        release.refuses(f"image={OLD_IMAGE},backup.url={URL}", "a bucket needs an image")
-        release.refuses(f"image={OLD_IMAGE},archive.enabled=true", "an archive needs an image")
         release.upgrade(f"image={OLD_IMAGE}")
         release.check(0)
 
         source = f"image={OLD_IMAGE},restore.claim=db-backups"
         restore(Release(pods, "only"), f"{source},restore.file=latest")
-        expect_words(release.run_job("backup"), "No backup is deleted")
-        _, newest = backup_names(release.run_job("list"))
-        expect_words(refused_restore(pods, f"{source},restore.file=latest"), newest)
+        release.run_job("backup")
+        [newest] = backup_names(release.run_job("list"))
         restore(Release(pods, "named"), f"{source},restore.file={newest}")
 
         release.upgrade(f"image={IMAGE},holdLevel=0")
@@ -176,6 +164,6 @@ def run_way_back(context: Context) -> str:
 
         wait_for("the new level", lambda: level() > OLD_LEVEL)
         # Neither a hold that comes too late nor the override for pods that are down makes the image fit.
-        release.refuses(f"image={OLD_IMAGE},holdLevel={OLD_LEVEL},checks.allowUnhealthy=true", "supports only 12")
-        expect_words(release.refusal("rollback", "1"), "supports only 12")
-    return "went back to 0.6.0, which backs up and restores; after the hold, that image is refused"
+        release.refuses(f"image={OLD_IMAGE},holdLevel={OLD_LEVEL},checks.allowUnhealthy=true", "supports only 13")
+        expect_words(release.refusal("rollback", "1"), "supports only 13")
+    return "went back to 0.8.0, which backs up and restores; after the hold, that image is refused"

@@ -51,7 +51,6 @@ def run_image(context: Context) -> str:
     check_build_context(context)
     image = "quorate-test-classic"
     build_without_buildx(image)
-    expect_words(docker("run", "--rm", "--entrypoint=quorate-backup", image, code=2), "usage")
     line = re.sub(r"quorate:[\d.]+", image, manual_block("development.toml").splitlines()[-1])
     command = line.partition(image)[2]
     expect_words(docker("run", "--rm", image, code=2), command)

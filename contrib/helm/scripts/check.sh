@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs in the new image, before a release changes anything. That image may be of 0.5.0.
+# Runs in the new image, before a release changes anything.
 #
 # CONFIG is the new configuration, and VALUES the checksum of the new nodes. MODE is `upgrade`, `rollback`, or
 # `unhealthy` to accept nodes that are down. SCOPE precedes the names of values if the chart is a dependency.
@@ -21,15 +21,6 @@ fi
 printenv CONFIG >/tmp/cluster.toml
 if ! report=$(quorate config check /tmp/cluster.toml 2>&1); then
     refuse "the image does not accept the configuration; correct the value 'config'. $report"
-fi
-if [ "$USERS" != '{}' ] && ! quorate user apply --help >/dev/null 2>&1; then
-    refuse "the value 'users' needs an image of 0.6.0 or later; set 'image'."
-fi
-if [ -n "${HAS_BUCKET-}" ] && ! quorate backup --help | grep -q -e --keep; then
-    refuse "a bucket needs an image of 0.7.0 or later; set 'image', or back up to a claim with ${SCOPE}backup.url=\"\"."
-fi
-if [ -n "${HAS_ARCHIVE-}" ] && ! quorate backup --help | grep -q -e --follow; then
-    refuse "an archive needs an image of 0.8.0 or later; set 'image', or ${SCOPE}archive.enabled=false."
 fi
 
 if [ ! -e "$present/cluster.toml" ]; then exit 0; fi
@@ -55,14 +46,10 @@ case $report in
         ;;
 esac
 
-case $(quorate --version) in
-    *' 0.5.'*) supported=11 ;;
-    *' 0.6.'*) supported=12 ;;
-    *) supported=$(quorate version --json | grep -o '"level":[0-9]*' | tr -dc 0-9) ;;
-esac
-# Programs before 0.7.0 do not print the level of the cluster. It is the lowest that a node supports or a note names.
+supported=$(quorate version --json | grep -o '"level":[0-9]*' | tr -dc 0-9)
+# No node supports a lower level than the cluster uses.
 used=$(quorate status --json --config /tmp/cluster.toml 2>/dev/null |
-    grep -oE '("level":|stays at feature level )[0-9]+' | grep -oE '[0-9]+$' | sort -n | head -n 1)
+    grep -o '"level":[0-9]*' | cut -d : -f 2 | sort -n | head -n 1)
 if [ -n "$used" ] && [ -n "$supported" ] && [ "$used" -gt "$supported" ]; then
     refuse "the cluster uses feature level $used, but the image supports only $supported, so no node would start;" \
         "keep a newer image. To go back, restore a backup into a new release."

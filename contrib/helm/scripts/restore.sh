@@ -8,7 +8,6 @@ value=${SCOPE-}restore.file
 
 is_bucket() { [ "${backups#*://}" != "$backups" ]; }
 is_closed() { quorate status --json --config "$config" | grep -q 'serves no clients until a restore'; }
-is_old() { ! quorate restore --help | grep -q -e --latest; }
 
 refuse() {
     echo "$1; set $value to one of these:" >&2
@@ -26,18 +25,11 @@ until [ -n "${ONLY_CHECK-}" ] || is_closed; do
     sleep 1
 done
 
-if is_bucket && is_old; then echo 'A bucket needs an image of 0.7.0 or later.' >&2 && exit 2; fi
-
 # A listing may show the whole path.
 set -- "$backups${FILE#"$backups"}"
 if [ "$FILE" = latest ] && [ ! -e "$1" ]; then
-    if is_old; then
-        set -- "$backups"quorate-*.backup
-        [ $# = 1 ] || refuse 'An image before 0.7.0 cannot tell if the newest backup is of an emptied cluster'
-    else
-        echo "Looking for the latest backup. To choose a backup yourself, set $value to its name."
-        set -- "$backups" --latest
-    fi
+    echo "Looking for the latest backup. To choose a backup yourself, set $value to its name."
+    set -- "$backups" --latest
 fi
 case ${1#"$backups"} in
     archive/line-*.backup) ;;

@@ -3,9 +3,6 @@
 set -eu
 config=/etc/quorate/config/cluster.toml
 
-# An image of 0.5.0 lacks the command, and has created no users.
-if [ "$USERS" = '{}' ] && ! quorate user apply --help >/dev/null 2>&1; then exit 0; fi
-
 # This waits for a new cluster, and for a restore, which adds users of its own.
 if [ "$USERS" != '{}' ]; then
     until quorate range --limit 1 --keys-only --config "$config" >/dev/null; do sleep 1; done

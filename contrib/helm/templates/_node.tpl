@@ -56,7 +56,6 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-        {{- /* Not a setting, which an image before 0.7.0 would refuse. */}}
         {{- with .Values.holdLevel }}
         - {name: QUORATE_HOLD_LEVEL, value: "{{ int . }}"}
         {{- end }}

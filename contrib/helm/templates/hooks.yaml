@@ -23,8 +23,6 @@
 {{- $env := dict "CONFIG" $config "OWNER" $name "USERS" (include "quorate.users" .) }}
 {{- $scope := include "quorate.scope" . }}
 {{- $env = merge $env (dict "VALUES" (include "quorate.valuesChecksum" .) "SCOPE" $scope) }}
-{{- if and .Values.backup.enabled .Values.backup.url }}{{ $_ = set $env "HAS_BUCKET" true }}{{ end }}
-{{- if (.Values.archive).enabled }}{{ $_ = set $env "HAS_ARCHIVE" true }}{{ end }}
 {{- $override := printf "set %schecks.allowUnhealthy=%v" $scope (ternary (add1 .Release.Revision) true (not (empty $isOnline))) }}
 {{- $upgrade := dict "OVERRIDE" $override "MODE" (ternary "unhealthy" "upgrade" (empty (include "quorate.needsHealth" .))) }}
 {{- $job := dict "root" . "task" "check" "script" "check" "isCheck" true "hook" $before "phase" "PreSync" }}
