@@ -33,7 +33,7 @@ jobs:
     outputs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: List the steps
@@ -72,7 +72,7 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
           # The releases are built from the history.
@@ -88,7 +88,7 @@ jobs:
           generate-run-shell: false
       - name: Restore the dependencies and the program of the last release
         id: cache
-        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        uses: actions/cache/restore@55cc8345863c7cc4c66a329aec7e433d2d1c52a9 # v6.1.0
         with:
           key: default-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', 'crates/*/Cargo.toml', 'tests/releases/*/release.json') }}
           path: ${{ env.CACHED }}
@@ -113,7 +113,7 @@ jobs:
         run: cargo clean --workspace
       - name: Save the cache
         if: steps.clean.outcome == 'success'
-        uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        uses: actions/cache/save@55cc8345863c7cc4c66a329aec7e433d2d1c52a9 # v6.1.0
         with:
           key: ${{ steps.cache.outputs.cache-primary-key }}
           path: ${{ env.CACHED }}

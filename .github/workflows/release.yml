@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: Check that the tag is the version
@@ -33,7 +33,7 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yml
     with:
-      steps: default older-releases containers seeds
+      steps: default containers seeds
 
   # Without a cache, so that a release is made only from its sources.
   build:
@@ -48,7 +48,7 @@ jobs:
     env:
       ARCHITECTURE: ${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: Install the toolchain that rust-toolchain.toml names
@@ -73,7 +73,7 @@ jobs:
           docker run --rm --volume "$PWD/tests:/tests:ro" --entrypoint bash "quorate:$ARCHITECTURE" \
             /tests/smoke.sh /usr/local/bin/quorate localhost
           docker save --output "out/image-$ARCHITECTURE.tar" "quorate:$ARCHITECTURE"
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: ${{ matrix.architecture }}
           path: |
@@ -90,7 +90,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: Install the toolchain, and maturin with zig, which links against an old C library
@@ -108,7 +108,7 @@ jobs:
       - name: Make the source distribution
         if: runner.arch == 'X64'
         run: maturin sdist --out out/assets
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: wheels-${{ runner.arch }}
           path: out
