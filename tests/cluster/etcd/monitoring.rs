@@ -125,10 +125,10 @@ async fn requests_are_timed_by_their_type_and_outcome() {
 async fn the_answers_have_the_version_fields_of_etcd_3_7() {
     let (_cluster, etcd, port) = single_node("").await;
     etcd.call("kv/put", put("key", "")).await;
-    let versions = r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    let versions = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     assert_eq!(get(&port.of(1), "/version").await.1, versions);
     let status = etcd.call("maintenance/status", json!({})).await;
-    assert_eq!(status["version"], "3.7.1");
+    assert_eq!(status["version"], "3.7.5");
     assert_eq!(status["storageVersion"], "3.7.0");
     assert_eq!(status["downgradeInfo"], json!({}));
     let snapshot = etcd.grpc("/etcdserverpb.Maintenance/Snapshot", frame(&[])).await.expect("saved");

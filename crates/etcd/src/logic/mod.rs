@@ -37,7 +37,7 @@ pub mod txn;
 pub mod watch;
 
 /// The version of etcd whose behaviour the port has.
-const VERSION: &str = "3.7.1";
+const VERSION: &str = "3.7.5";
 
 /// Returns the version that the port reports, given the value of its setting.
 pub fn reported_version(setting: &str) -> &str {
