@@ -34,3 +34,8 @@ mod startup;
 mod support;
 mod transactions;
 mod watches;
+
+/// Returns the length of a soak: `long` if the tests draw more seeds than usual, as in `.ci/run seeds`.
+fn soak(short: u32, long: u32) -> u32 {
+    if seeds::draw(1).count() > 1 { long } else { short }
+}

@@ -85,26 +85,32 @@ async fn restart_a_node(cluster: &TestCluster) {
 
 #[test]
 fn each_period_with_a_surviving_caller_records_one_success() {
-    Simulation::new().seeds(seeds::draw_fraction(1, 8)).time_limit(PERIOD * 101).run(async |cluster| {
-        let records = follow_records(cluster.client().await).await;
-        let began = Instant::now();
-        let mut repeated = 0;
-        for period in 0..100 {
-            let calls = Rc::new(Calls::default());
-            join(play_callers(&cluster, &calls, period), restart_a_node(&cluster)).await;
-            sleep_until(began + PERIOD * (period as u32 + 1)).await;
-            let recorded = Vec::from_iter(records.take());
-            let runs = calls.runs.take();
-            // So each earlier run has recorded nothing.
-            let last_run = Vec::from_iter(runs.last().copied());
-            let survivors = calls.survivors.get();
-            let is_right = if survivors > 0 { recorded.len() == 1 } else { recorded.len() <= 1 };
-            assert!(is_right, "period {period} has {survivors} survivors, and the records {recorded:?}");
-            assert!(recorded.is_empty() || recorded == last_run, "period {period}: {recorded:?} of {runs:?}");
-            repeated += usize::from(runs.len() > 1 && survivors > 0);
-        }
-        assert!(repeated >= 5, "only {repeated} periods have repeated a run");
-    });
+    let periods = crate::soak(25, 100);
+    Simulation::new().seeds(seeds::draw_fraction(1, 8)).time_limit(PERIOD * (periods + 1)).run(
+        async |cluster| {
+            let records = follow_records(cluster.client().await).await;
+            let began = Instant::now();
+            let mut repeated = 0;
+            for period in 0..u64::from(periods) {
+                let calls = Rc::new(Calls::default());
+                join(play_callers(&cluster, &calls, period), restart_a_node(&cluster)).await;
+                sleep_until(began + PERIOD * (period as u32 + 1)).await;
+                let recorded = Vec::from_iter(records.take());
+                let runs = calls.runs.take();
+                // So each earlier run has recorded nothing.
+                let last_run = Vec::from_iter(runs.last().copied());
+                let survivors = calls.survivors.get();
+                let is_right = if survivors > 0 { recorded.len() == 1 } else { recorded.len() <= 1 };
+                assert!(is_right, "period {period} has {survivors} survivors, and the records {recorded:?}");
+                assert!(
+                    recorded.is_empty() || recorded == last_run,
+                    "period {period}: {recorded:?} of {runs:?}"
+                );
+                repeated += usize::from(runs.len() > 1 && survivors > 0);
+            }
+            assert!(repeated * 20 >= periods as usize, "only {repeated} periods have repeated a run");
+        },
+    );
 }
 
 #[test]

@@ -471,17 +471,19 @@ fn the_loss_of_a_zone_stops_a_shard_only_if_the_status_has_named_it() {
 }
 
 #[test]
-fn in_an_hour_on_three_shards_a_node_that_is_slow_only_as_leader_leads_a_tenth_at_most() {
-    let plan = RunPlan { shards: Some(3), duration: Duration::from_secs(3600), ..members_plan(3) };
+fn on_three_shards_a_node_that_is_slow_only_as_leader_leads_little() {
+    let duration = Duration::from_mins(crate::soak(10, 60).into());
+    let plan = RunPlan { shards: Some(3), duration, ..members_plan(3) };
     let reached = run_scenario(Scenario::Slowness, &plan).coverage.reached;
     assert!(reached.iter().any(|(rule, runs)| rule.contains("small share") && *runs == 1), "{reached:?}");
 }
 
 #[test]
-fn an_hour_of_changing_sickness_keeps_no_sick_leader() {
-    let plan = RunPlan { shards: Some(1), duration: Duration::from_secs(3600), ..members_plan(1) };
+fn changing_sickness_keeps_no_sick_leader() {
+    let minutes = crate::soak(10, 60).into();
+    let plan = RunPlan { shards: Some(1), duration: Duration::from_mins(minutes), ..members_plan(1) };
     // A sickness and the pause after it take about 47 s.
-    assert!(run_scenario(Scenario::Slowness, &plan).faults > 60);
+    assert!(run_scenario(Scenario::Slowness, &plan).faults > minutes);
 }
 
 #[test]
