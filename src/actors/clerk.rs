@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use self::core::{Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Output};
 use crate::logic::access::{Principal, Token};
 use crate::logic::clients::ClientName;
-use crate::logic::features::{CLIENTS, Level, RIGHTS, VISITORS};
 use crate::logic::ids::NodeId;
 use crate::logic::invariants::should_recount;
 use crate::logic::kv::Sharding;
@@ -85,8 +84,6 @@ pub struct ClerkActor {
 struct Link {
     number: u64,
     outbound: Option<Outbound>,
-    /// The feature level that the other side supports.
-    level: Level,
     /// The cluster map number and the principal that were last sent in a [`Packet::Within`].
     told: Option<(u64, Principal)>,
     /// The client host that was last sent in a [`Packet::From`].
@@ -129,15 +126,13 @@ impl From<SendError> for Unsent {
     }
 }
 
-/// Converts a principal to its wire form, for a node that supports the feature level `level`.
-fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, ServerError> {
+/// Converts a principal to its wire form.
+fn visitor(principal: &Principal) -> Result<Option<Visitor>, ServerError> {
     match principal {
         Principal::Node => Ok(None),
         Principal::Anonymous if mutant!(LendsNodeRights) => Ok(None),
         Principal::Anonymous => Ok(Some(Visitor::Anonymous)),
         Principal::Certified => Ok(Some(Visitor::Certified)),
-        // The remote node is too old: the cluster has raised its feature level, and does not accept that node.
-        Principal::User(_) if level < VISITORS => Err(ServerError::NotLeader { leader: None }),
         Principal::User(login) => Ok(Some(Visitor::User {
             name: login.name.to_string(),
             seal: login.seal.to_string(),
@@ -336,20 +331,13 @@ impl ClerkActor {
             let Some(principal) = self.clerk.principal_of(&request) else { return Ok(()) };
             let map = router.rights_number();
             if link.told.as_ref().is_none_or(|(told_map, told)| *told_map != map || told != principal) {
-                let is_of_user = self.settings.token.represented().is_some();
-                let visitor = if is_of_user {
-                    None
-                } else {
-                    visitor(principal, link.level).map_err(Unsent::Refused)?
-                };
-                if link.level >= RIGHTS {
-                    outbound.try_send(Packet::Within { map, visitor })?;
-                }
+                let visitor = visitor(principal).map_err(Unsent::Refused)?;
+                outbound.try_send(Packet::Within { map, visitor })?;
                 link.told = Some((map, principal.clone()));
             }
             let host =
                 self.clerk.call_of(&request).and_then(|call| self.callers.host_of(call)).unwrap_or_default();
-            if link.level >= CLIENTS && link.told_host != host {
+            if link.told_host != host {
                 outbound.try_send(Packet::From { host: host.to_owned() })?;
                 host.clone_into(&mut link.told_host);
             }
@@ -376,10 +364,8 @@ impl ClerkActor {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
             tell(run_link(&settings, &address, beyond, node, relay, tell).await);
         });
-        self.links.insert(
-            endpoint,
-            Link { number, outbound: None, level: 0, told: None, told_host: String::new(), task },
-        );
+        self.links
+            .insert(endpoint, Link { number, outbound: None, told: None, told_host: String::new(), task });
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -556,7 +542,6 @@ impl Handler<FromLink> for ClerkActor {
         match update {
             LinkUpdate::Up(welcome, outbound) => {
                 link.outbound = Some(outbound);
-                link.level = welcome.level;
                 self.clerk.expects_new_token = self.settings.token.file().is_some();
                 tracing::debug!(node = %welcome.node, "connected");
                 self.step(Input::LinkUp { endpoint, welcome });

@@ -503,7 +503,7 @@ mod tests {
         let member = Member { address: String::new(), store: 0, removed: false };
         let founders: BTreeMap<NodeId, Member> = [1, 2].map(|node| (NodeId(node), member.clone())).into();
         let groups = founding_groups(2, [(NodeId(1), GroupId(1)), (NodeId(2), GroupId(2))]);
-        let map = ClusterMap::initial("c", 2, 1, founders, groups);
+        let map = ClusterMap::initial("c", 2, 13, founders, groups);
         let mut asked = [status(1, "leader"), status(2, "leader")];
         for (asked, members) in asked.iter_mut().zip([[NodeId(1)], [NodeId(2)]]) {
             let status = asked.answer.as_mut().expect("it answered");
@@ -524,16 +524,16 @@ mod tests {
         };
         let all = "3 shards: 3 have a leader, 0 moving; 9 keys, 6.0 KiB. `--shards` shows each.";
         let health = "tolerated failures: 0; all nodes scrubbed: unknown";
-        let level = "feature level: 1";
+        let level = "feature level: 13";
         assert_eq!(shown(&asked), [all, health, level]);
         let second = &mut asked[1].answer.as_mut().expect("it answered").shards[0];
         (second.members, second.receiving) = ([NodeId(1)].into(), [(NodeId(2), 1024)].into());
         let all = "3 shards: 3 have a leader, 1 moving; 9 keys, 6.0 KiB. `--shards` shows each.";
         assert_eq!(shown(&asked), [all, "s2: n2 has received 1.0 KiB of 2.0 KiB", health, level]);
-        asked[0].answer.as_mut().expect("it answered").level = 2;
+        asked[0].answer.as_mut().expect("it answered").level = 14;
         assert_eq!(notes(&asked, Some(&map)), ["new features wait for n2: upgrade or remove it"]);
         asked[1].answer = Err("refused".to_owned());
-        asked[0].answer.as_mut().expect("it answered").level = 1;
+        asked[0].answer.as_mut().expect("it answered").level = 13;
         let all =
             "3 shards: 2 have a leader, 0 moving; the number of keys is unknown. `--shards` shows each.";
         let step = "next step: start n2; only if that data is lost, see `quorate salvage --help`";

@@ -139,7 +139,7 @@ impl ChangeArgs {
         let (map, warnings) = self.cluster.run(async |client| {
             let freed = self.freed_by(client, &change).await?;
             if let ClusterChange::Remove { .. } = change {
-                // The shard controller checks this, too. But it cannot tell the reason, or may be an older version.
+                // The shard controller checks this, too. But it cannot tell the reason.
                 self.wait_until_released(client, &freed, client.cluster_at(u64::MAX).await?).await?;
             }
             let map = client.change_cluster(change).await?;

@@ -11,7 +11,7 @@ use super::text::aligned;
 use super::{image, output};
 use crate::client::environment::CERTIFICATES_VARIABLE;
 use crate::logic::cluster::{ClusterChange, ClusterMap, check_zone};
-use crate::logic::features::{Level, NEWEST};
+use crate::logic::features::{Level, NEWEST, OLDEST};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, HttpApi, WARNED_VARIABLE, ZONE_VARIABLE, check_address, check_listening};
 use crate::node::exit::{self, Failure};
@@ -160,7 +160,7 @@ impl Args {
         if self.etcd {
             config.enable_etcd();
         }
-        config.internal.level = self.level.min(NEWEST);
+        config.internal.level = self.level.clamp(OLDEST, NEWEST);
         config.upgrade.read_environment()?;
         if !self.join.is_empty() {
             config.cluster.join = each_endpoint(&self.join);

@@ -22,7 +22,6 @@ use crate::logic::access::{Access, AccountChange, EarlierToken, ROOT, Roster, Se
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::etcd::accounts::DEFAULT_COST;
-use crate::logic::features::{ACCOUNTS, RIGHTS, ROTATION, VISITORS};
 use crate::messages::client::Consistency;
 use crate::net::server::passwords::rehash;
 use crate::net::tls::random_secret;
@@ -164,7 +163,7 @@ impl Args {
                 let is_on = self.cluster.run(async |client| {
                     let before = client.roster(false).await?.accounts.is_enabled;
                     match wanted {
-                        Some(true) => client.turn_logins_on().await?,
+                        Some(true) => client.change_accounts(AccountChange::Enable).await?,
                         Some(false) => client.change_accounts(AccountChange::Disable).await?,
                         None => {}
                     }
@@ -192,19 +191,15 @@ impl Args {
                 self.cluster.run(async |client| {
                     // Removing an unknown user is not an error for the cluster, because requests can be repeated.
                     let map = client.cluster_at(u64::MAX).await?;
-                    let Some(user) = map.users.get(&name) else {
-                        let text = format!("no such user: {}; `quorate user list` shows all", shown(&name));
-                        return Err(Failure::new(exit::REFUSED, text));
-                    };
-                    // List the leases first, because the user may be removing itself. The deadline keeps the removal
+                    if !map.users.contains_key(&name) {
+ let text = format!("no such user: {}; `quorate user list` shows all", shown(&name));
+ return Err(Failure::new(exit::REFUSED, text));
+ }
+ // List the leases first, because the user may be removing itself. The deadline keeps the removal
                     // from depending on the data shards.
                     let leases = client.with_deadline(LIST_TIMEOUT).leases().await;
                     // Only the answer to this kind of change can name the shards that have not confirmed it.
-                    if user.access.etcd_rules || map.level >= RIGHTS {
-                        client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?;
-                    } else {
-                        client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?;
-                    }
+                    client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?;
                     if let Err(error @ (ClerkError::Timeout { .. } | ClerkError::Unavailable(_))) = &leases {
                         warn(format!(
                             "the user may have left leases, which could not be listed ({error}); see `quorate lease \
@@ -240,9 +235,7 @@ fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
 }
 
 async fn set_password(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
-    // At the first levels, only another hash ends the tokens.
-    let may_keep_hash = client.await_cluster().await?.level >= VISITORS;
-    let accounts = client.roster(may_keep_hash).await?.accounts;
+    let accounts = client.roster(true).await?.accounts;
     // The cluster accepts the change without an effect, as etcd does.
     if *accounts.secret_of(name) == Secret::NoPassword {
         let text = "the user was added without a password; remove it, and add it with --password";
@@ -255,14 +248,10 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
 /// Returns the users, as any one node knows them. Only an administrator sees roles and earlier tokens.
 async fn visible_users(client: &Client) -> Result<Roster, ClerkError> {
     let map = client.await_cluster().await?;
-    let has_accounts = |user: &User| user.access.etcd_rules || has_ranges(&user.access);
-    if map.level >= ROTATION || (map.level >= ACCOUNTS && map.users.values().any(has_accounts)) {
-        match client.with_consistency(Consistency::Stale).roster(false).await {
-            Err(ClerkError::PermissionDenied(_)) => {}
-            roster => return roster,
-        }
+    match client.with_consistency(Consistency::Stale).roster(false).await {
+        Err(ClerkError::PermissionDenied(_)) => Ok(Roster { users: map.users, ..Roster::default() }),
+        roster => roster,
     }
-    Ok(Roster { users: map.users, ..Roster::default() })
 }
 
 fn has_ranges(access: &Access) -> bool {

@@ -5,7 +5,6 @@ use crate::logic::access::{AccountChange, Roster};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Top;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap};
-use crate::logic::features::RIGHTS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
@@ -118,23 +117,6 @@ impl Client {
     #[doc(hidden)]
     pub async fn change_accounts(&self, change: AccountChange) -> Result<(), ClerkError> {
         self.change_catalog(fastrand::u64(1..), CatalogChange::Account(change)).await.map(drop)
-    }
-
-    /// Turns logins on. The caller must know that this client is an administrator. If it is one only because logins are
-    /// off, nodes below feature level [`RIGHTS`] close its connections, and refuse it instead of answering.
-    #[doc(hidden)]
-    pub async fn turn_logins_on(&self) -> Result<(), ClerkError> {
-        let is_answered = self.await_cluster().await?.level >= RIGHTS;
-        match self.change_accounts(AccountChange::Enable).await {
-            outcome if is_answered => outcome,
-            Err(ClerkError::PermissionDenied(_)) => Ok(()),
-            Err(ClerkError::Maybe)
-                if matches!(self.cluster().await, Err(ClerkError::PermissionDenied(_))) =>
-            {
-                Ok(())
-            }
-            outcome => outcome,
-        }
     }
 
     /// Returns the users and roles. With a client that makes stale reads, the latest changes may be missing.

@@ -40,7 +40,7 @@ impl Client {
     /// changes may be missing.
     ///
     /// # Errors
-    /// See [`ClerkError`]. It needs feature level 13.
+    /// See [`ClerkError`].
     ///
     /// ```no_run
     /// # async fn show(client: quorate::Client) -> Result<(), quorate::client::Error> {

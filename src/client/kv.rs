@@ -299,8 +299,6 @@ impl Client {
                 granted if self.request_name.is_some() => return lease(granted?),
                 // If the request did grant a lease, it has no keys and expires.
                 Err(ClerkError::LeaseExists { .. } | ClerkError::Maybe) => {}
-                // The feature level is too low. With another cause, the next request fails in the same way.
-                Err(ClerkError::Invalid(_)) => break,
                 granted => return lease(granted?),
             }
         }

@@ -10,7 +10,6 @@ use super::{Client, unexpected_response};
 #[cfg(feature = "server")]
 use crate::actors::mapreduce::worker::CallCoordinator;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::features::FIRST;
 use crate::logic::mapreduce::job::{Form, Plan};
 use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
@@ -44,10 +43,6 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the job cannot run.
     pub async fn submit_job(&self, token: u64, plan: Plan) -> Result<JobId, ClerkError> {
-        if plan.setup.job.level() > FIRST {
-            // A coordinator of an earlier release would accept the job.
-            plan.setup.job.check_level(self.await_cluster().await?.level).map_err(ClerkError::Invalid)?;
-        }
         match self.mapreduce(MapReduceRequest::Submit { token, plan: Box::new(plan) }).await? {
             MapReduceReply::Submitted { job } => Ok(job),
             _ => Err(unexpected_response()),

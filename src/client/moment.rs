@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::ClusterMap;
-use crate::logic::features::TRANSACTIONS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision, Txn};
 
@@ -17,8 +15,8 @@ impl Client {
     /// over all shards of the range. [`pages`](Self::pages), [`range`](Self::range), [`select`](Self::select) and
     /// [`count`](Self::count) show one moment, and [`delete_range`](Self::delete_range) deletes all keys or none.
     ///
-    /// A call that cannot keep this promise fails: if the history loses the moment before the last page, with stale
-    /// reads, and for several shards below feature level 8.
+    /// A call that cannot keep this promise fails: if the history loses the moment before the last page, and with
+    /// stale reads.
     pub fn atomic(&self) -> Client {
         Client { is_atomic: true, ..self.clone() }
     }
@@ -49,17 +47,8 @@ impl Client {
     pub(crate) async fn take_moment_of_ranges(&self, ranges: &[Range]) -> Result<Moment, ClerkError> {
         let moment_of = |range: &Range| Op::Moment { start: range.start.clone(), end: range.end.clone() };
         let then = ranges.iter().map(moment_of).collect();
-        let reply = self.write(Command::Txn(Txn { then, ..Txn::default() })).await;
-        // The refusal of the server is meant for transactions that users write.
-        if matches!(reply, Err(ClerkError::Invalid(_)))
-            && let Ok(ClusterMap { level: level @ ..TRANSACTIONS, .. }) = self.cluster().await
-        {
-            return Err(ClerkError::Invalid(format!(
-                "one moment of several shards needs feature level {TRANSACTIONS}, and the cluster uses {level}; \
-                 `quorate status` names the nodes with an older version"
-            )));
-        }
-        let OpResult::Txn { results, .. } = reply?.result else { return Err(unexpected_response()) };
+        let reply = self.write(Command::Txn(Txn { then, ..Txn::default() })).await?;
+        let OpResult::Txn { results, .. } = reply.result else { return Err(unexpected_response()) };
         let mut moment = Moment::new();
         for result in results {
             let OpResult::Moment(revisions) = result else { return Err(unexpected_response()) };

@@ -62,7 +62,7 @@ impl Client {
             if let Some(at) = revisions.get(&shard) {
                 match client.past_page(range.clone(), *at).await {
                     Ok(page) => return Ok((page, None)),
-                    // The cluster does not use the feature level of the history.
+                    // The system shard has no history.
                     Err(ClerkError::Invalid(_)) if !self.is_atomic => {}
                     Err(error) if !error.is_history_lost() => return Err(error),
                     Err(_) if self.is_atomic => {
@@ -174,7 +174,7 @@ impl Pages {
 
     /// Whether the pages so far show each shard at one revision. A listing does not fail if it cannot read the past,
     /// but continues with the current keys, each of them still once and in order. That happens if the history no longer
-    /// has the revision, for stale reads, and below feature level 6. The keys of the cluster itself have no
+    /// has the revision, and for stale reads. The keys of the cluster itself have no
     /// history and are always current. The listing of an [atomic](Client::atomic) client fails instead.
     pub fn is_consistent(&self) -> bool {
         self.is_consistent

@@ -15,7 +15,6 @@ use super::pages::key_after;
 use super::{Client, Range, Select, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::features::CLIENTS;
 use crate::logic::kv::RECORD_OVERHEAD;
 
 /// The most keys that a shard returns at a time, so that other reads get their turn.
@@ -140,10 +139,8 @@ impl Tally {
         client: &Client,
         progress: impl Fn(Size),
     ) -> Result<Sizes, ClerkError> {
-        // Older nodes can only send the values.
-        let sizes = client.await_cluster().await?.level >= CLIENTS;
         let mut rest = Range { max_keys: PAGE_KEYS, ..Range::prefix(self.prefix.clone()) };
-        let select = |range: &Range| client.select(Select { sizes, ..range.clone().into() });
+        let select = |range: &Range| client.select(Select { sizes: true, ..range.clone().into() });
         let mut pages = select(&rest);
         loop {
             let records = match pages.next().await {
@@ -158,9 +155,9 @@ impl Tally {
                 Err(error) => return Err(error),
             };
             for record in &records {
-                let of_text = || str::from_utf8(&record.value).ok()?.parse::<u32>().ok().map(u64::from);
-                let value_bytes = if sizes { of_text() } else { Some(record.value.len() as u64) };
-                self.add(&record.key, value_bytes.ok_or_else(unexpected_response)?);
+                let value_bytes =
+                    str::from_utf8(&record.value).ok().and_then(|text| text.parse::<u32>().ok());
+                self.add(&record.key, value_bytes.ok_or_else(unexpected_response)?.into());
             }
             if let Some(last) = records.last() {
                 rest.start = key_after(&last.key);

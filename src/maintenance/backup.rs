@@ -3,8 +3,8 @@
 //! Each shard is saved as it was at one moment, from a follower if possible. `moment` makes that the same moment for
 //! all shards. In a restored cluster, revisions, and with them fencing tokens, continue above all those of the old one.
 //!
-//! `messages::backup` has the formats. `loading` restores format 3. A cluster below feature level
-//! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
+//! `messages::backup` has the formats. `loading` restores format 3. Formats 1 and 2 have only keys, values and users,
+//! and are restored with ordinary puts.
 //! `placing` maps a backup to the cluster: `layout` its keys and leases, and `port_move` the permissions of a port that
 //! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
 //! `listing` reads the keys of a backup without a cluster. `series` decides which backups in a directory supersede each
@@ -49,7 +49,6 @@ use crate::client::{Client, Moment, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
-use crate::logic::features::{ACCOUNTS, HISTORY, STORE_LEVELS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
@@ -73,8 +72,7 @@ pub(crate) const MAX_ATTEMPTS: usize = 5;
 const MARKER: &str = "quorate-restore";
 const MAY_BE_OLD: &str = "the backup may be old: the reachable replicas may lack acknowledged writes";
 const SEVERAL_MOMENTS: &str = "each shard was saved at a moment of its own, so a transaction over several shards may \
-                               be saved in part; one moment of all shards needs feature level 8, and a backup without \
-                               --stale";
+                               be saved in part; one moment of all shards needs a backup without --stale";
 const HALF_RESTORED: &str =
     "the backup was taken before a restore had finished, so it may lack keys and users";
 
@@ -221,24 +219,15 @@ async fn save_at(
     let was_restoring = is_restoring(client).await;
     let roster = if let Some((_, users, _)) = at {
         users.clone()
-    } else if map.level < ACCOUNTS {
-        Roster { users: std::mem::take(&mut map.users), ..Roster::default() }
     } else if is_newest {
         client.roster(true).await?
     } else {
         client.with_consistency(Consistency::Stale).roster(true).await?
     };
     let users = roster.users.len() as u64;
-    // The older nodes of a cluster cannot list their leases, and their release must be able to restore the backup.
-    let shards = (map.level >= HISTORY).then_some(map.shards);
     let begin = Part::Begin { id: new_id(date), cluster: map.cluster.clone() };
-    let head = match (shards, users) {
-        (Some(_), _) => head(begin, roster),
-        (None, 0) => [FORMAT_1, &begin.encode()].concat(),
-        (None, _) => [FORMAT_2, &begin.encode(), &Part::Users(roster.users).encode()].concat(),
-    };
-    out.writer().write_all(&head).map_err(unwritable)?;
-    let totals = if at.is_some() || (map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale()) {
+    out.writer().write_all(&head(begin, roster)).map_err(unwritable)?;
+    let totals = if at.is_some() || (map.shards > 1 && !client.reads_stale()) {
         moment::save(client, out, at.map(|(moment, _, leases)| (moment, leases)), progress).await?
     } else {
         warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
@@ -246,7 +235,7 @@ async fn save_at(
         let mut down = BTreeSet::new();
         for shard in (1..=map.shards).map(ShardId) {
             let keys = totals.keys;
-            let saver = save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
+            let saver = save_shard(&client.with_shard(shard), shard, &mut down, out, &|now, all| {
                 // Shards have about the same number of keys.
                 progress(keys + now, keys + all * u64::from(map.shards - shard.0 + 1));
             })
@@ -283,7 +272,6 @@ fn is_backup_id(value: &[u8]) -> bool {
 async fn save_shard(
     client: &Client,
     shard: ShardId,
-    shards: Option<u32>,
     down: &mut BTreeSet<NodeId>,
     out: &mut Target,
     progress: &dyn Fn(u64, u64),
@@ -300,7 +288,7 @@ async fn save_shard(
             let text = format!("no reachable node has a replica of {shard}");
             return Err(ClerkError::Unavailable(text).into());
         };
-        let mut saver = ShardSaver::new(shards, Range::default(), revision);
+        let mut saver = ShardSaver::new(map.shards, Range::default(), revision);
         let saved = save_copy(client, node, &mut saver, out, &|now| progress(now, keys)).await;
         match (saved, begin) {
             // Nothing is written before the first key.
@@ -643,8 +631,7 @@ fn is_loaded(reader: &Reader<'_>, options: &Options) -> Result<bool, BackupError
 async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, BackupError> {
     let map = client.await_cluster().await?;
     // In the other cases, `prepare` finds the keys before anything is written.
-    if map.level >= HISTORY
-        && let Some(status) = client.load_statuses().await?.into_iter().find(load::is_occupied)
+    if let Some(status) = client.load_statuses().await?.into_iter().find(load::is_occupied)
         && !is_restoring(client).await
     {
         return Err(has_data(&map.cluster, &status.first_key));
@@ -685,10 +672,8 @@ async fn restore_with_puts(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let map = client.await_cluster().await?;
-    if map.level >= STORE_LEVELS {
-        // Ordinary puts cannot fill the shards that have started closed.
-        load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
-    }
+    // Ordinary puts cannot fill the shards that have started closed.
+    load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
     prepare(client, reader.id, options.seen_revision.unwrap_or(0)).await?;
     let mut summary = Summary::default();
     let has_logins = reader.roster.accounts.is_enabled;

@@ -15,7 +15,6 @@ use crate::client::{Client, Loader};
 use crate::logic::access::{Access, AccountChange, Roster, Token, User};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
-use crate::logic::features::ACCOUNTS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LoadStatus, Revision};
@@ -104,13 +103,9 @@ pub(super) async fn behind_logins<T, E: From<ClerkError>>(
     if !has_logins {
         return open(client).await;
     }
-    if client.await_cluster().await?.level < ACCOUNTS {
-        warnings.push(format!("a node has an older version, so {NO_LOGINS}"));
-        return open(client).await;
-    }
     if mutant!(OpensBeforeLogins) {
         let opened = open(client).await?;
-        return Ok(client.turn_logins_on().await.map(|()| opened)?);
+        return Ok(client.change_accounts(AccountChange::Enable).await.map(|()| opened)?);
     }
     let Roster { mut users, mut accounts } = client.roster(false).await?;
     // If they are on already, an interrupted attempt may not have brought that into force at every shard.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::Client;
-use crate::logic::capacity::{Bound, Capacity, Stored, load_reserve, size_text};
+use crate::logic::capacity::{Bound, Capacity, load_reserve, size_text};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
@@ -109,12 +109,7 @@ impl Plan {
 
     fn new(shards: u32, statuses: &[(NodeId, ShardStatus)]) -> Plan {
         let replica = |(node, status): &(NodeId, ShardStatus)| {
-            let estimate = || {
-                let of_node = statuses.iter().filter(|(other, _)| other == node);
-                let stored = Stored { shard: status.bytes, node: of_node.map(|(_, it)| it.bytes).sum() };
-                Some(Capacity::estimate(status.limit?, stored, shards))
-            };
-            let capacity = status.capacity.or_else(estimate)?;
+            let capacity = status.capacity?;
             Some(Replica { node: *node, shard: status.shard, bytes: status.bytes, capacity })
         };
         let mut replicas: Vec<Replica> = statuses.iter().filter_map(replica).collect();

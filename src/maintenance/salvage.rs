@@ -239,7 +239,7 @@ fn finish_transactions(stores: &mut BTreeMap<ShardId, Machine>) {
 /// Writes the parts of a backup for one store, and returns the number of keys.
 fn write_shard(machine: &Machine, shards: u32, output: &mut dyn Write) -> io::Result<u64> {
     let store = machine.freeze();
-    let mut saver = ShardSaver::new(Some(shards), Range::default(), 0);
+    let mut saver = ShardSaver::new(shards, Range::default(), 0);
     while let Some(request) = saver.request() {
         let reply = match request {
             AdminRequest::Backup { range, .. } => store.range(&range),

@@ -54,11 +54,9 @@ pub enum AdminRequest {
     },
     /// Inject a fault. Refused unless `[chaos] enabled = true`.
     Chaos(Chaos),
-    /// How long the node has taken for its requests. Its program needs feature level
-    /// [`HISTORY`](crate::logic::features::HISTORY).
+    /// How long the node has taken for its requests.
     Latencies,
-    /// Like `Backup`, but lists the leases of the copy. Its program needs feature level
-    /// [`HISTORY`](crate::logic::features::HISTORY).
+    /// Like `Backup`, but lists the leases of the copy.
     BackupLeases {
         /// The copy, from an earlier reply; 0: create one.
         copy: u64,
@@ -68,7 +66,7 @@ pub enum AdminRequest {
         #[serde(default)]
         after: Option<LeaseId>,
     },
-    /// Like `ChangeCluster`, for the catalog. Needs feature level `CATALOG`.
+    /// Like `ChangeCluster`, for the catalog.
     #[doc(hidden)]
     ChangeCatalog {
         /// A random number by which a repetition is recognized; 0 if the change may take effect twice.
@@ -76,7 +74,7 @@ pub enum AdminRequest {
         /// The change.
         change: CatalogChange,
     },
-    /// The users and roles, for an administrator. Needs feature level `CATALOG`.
+    /// The users and roles, for an administrator.
     #[doc(hidden)]
     Roster {
         /// Whether to include the hashes of the passwords, as a backup needs them.
@@ -91,7 +89,7 @@ pub enum AdminRequest {
         number: u64,
     },
     /// Makes the node keep copies of exactly these shards under one number, for another minute. `Backup` then reads
-    /// each as of its revision. Needs feature level [`TRANSACTIONS`](crate::logic::features::TRANSACTIONS).
+    /// each as of its revision.
     #[doc(hidden)]
     HoldCopies {
         /// A random number that is not 0.
@@ -106,13 +104,13 @@ pub enum AdminRequest {
         /// The shards.
         shards: BTreeSet<ShardId>,
     },
-    /// The alarms of the node, its damage and its healing. Needs feature level 11.
+    /// The alarms of the node, its damage and its healing.
     #[doc(hidden)]
     Integrity,
-    /// The size and the limit of the store of the request's shard, and the clock of its leader. Needs feature level 11.
+    /// The size and the limit of the store of the request's shard, and the clock of its leader.
     #[doc(hidden)]
     Usage,
-    /// The busiest clients of the node, with what they hold in the shards that it leads. Needs feature level 13.
+    /// The busiest clients of the node, with what they hold in the shards that it leads.
     #[doc(hidden)]
     Clients,
 }
@@ -353,7 +351,7 @@ pub struct ShardStatus {
     #[serde(default)]
     pub history_bytes: u64,
     /// The time since which the history is complete, in milliseconds since 1970. It is 0 if the history has dropped no
-    /// changes, and `None` below feature level 13.
+    /// changes, and `None` before the store has its level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_since_ms: Option<u64>,
     /// On the leader: the large deletions of the last hour, and how long the history keeps them.
@@ -378,7 +376,7 @@ pub struct ShardStatus {
     /// The name of the node's etcd port that has its keys in this shard, if there is one. The name may be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_port: Option<String>,
-    /// The state of the node's disk; `None` for older nodes, and while the replica restarts.
+    /// The state of the node's disk; `None` while the replica restarts.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
@@ -399,7 +397,7 @@ pub struct ShardStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_blocked: bool,
-    /// What the node can take into this store; `None` for older nodes.
+    /// What the node can take into this store.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<Capacity>,
@@ -546,7 +544,7 @@ impl NodeStatus {
 
     /// Returns the committed memberships that the replicas of the node know.
     pub(crate) fn committed_members(&self) -> impl Iterator<Item = CommittedMembers> {
-        // Older versions report only `is_changing`. A replica that is new or restarting knows no members.
+        // A replica that is new or restarting knows no members.
         let is_committed = |shard: &&ShardStatus| {
             (shard.is_membership_committed || !shard.is_changing) && !shard.members.is_empty()
         };

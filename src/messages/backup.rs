@@ -133,8 +133,8 @@ pub(crate) fn unframe(bytes: &[u8]) -> Option<&[u8]> {
 /// Turns a copy of a shard into parts. All its requests must go to the same node, unless it reads a held copy.
 #[derive(Default)]
 pub(crate) struct ShardSaver {
-    /// The number of shards; `None` for formats 1 and 2.
-    shards: Option<u32>,
+    /// The number of shards.
+    shards: u32,
     copy: u64,
     /// Whether the keys are those of an earlier revision than the leases.
     is_of_past: bool,
@@ -156,14 +156,14 @@ pub(crate) struct ShardSaver {
 
 impl ShardSaver {
     /// Saves these keys as of this revision or a later one.
-    pub(crate) fn new(shards: Option<u32>, range: Range, revision: Revision) -> ShardSaver {
+    pub(crate) fn new(shards: u32, range: Range, revision: Revision) -> ShardSaver {
         let range = Some(Range { max_bytes: PART_BYTES, ..range });
-        ShardSaver { shards, revision, range, has_all_leases: shards.is_none(), ..ShardSaver::default() }
+        ShardSaver { shards, revision, range, ..ShardSaver::default() }
     }
 
     /// Saves all keys of a copy that [`AdminRequest::HoldCopies`] has taken.
     pub(crate) fn of_held_copy(shards: u32, copy: u64) -> ShardSaver {
-        ShardSaver { copy, is_of_past: true, ..ShardSaver::new(Some(shards), Range::default(), 0) }
+        ShardSaver { copy, is_of_past: true, ..ShardSaver::new(shards, Range::default(), 0) }
     }
 
     /// Returns a saver that reads the same copy again.
@@ -190,10 +190,8 @@ impl ShardSaver {
             return Err(unexpected());
         };
         let mut parts = Vec::new();
-        if !self.has_begun
-            && let Some(shards) = self.shards
-        {
-            parts.push(Part::Shard { shards, revision });
+        if !self.has_begun {
+            parts.push(Part::Shard { shards: self.shards, revision });
             self.saved_revision = revision;
         }
         self.copy = copy;
@@ -227,10 +225,8 @@ impl ShardSaver {
                     let oldest = self.oldest_permanent_key.get_or_insert(record.created);
                     *oldest = record.created.min(*oldest);
                 }
-                match self.shards {
-                    _ if records.is_empty() => {}
-                    Some(_) => parts.push(Part::Keys(records)),
-                    None => parts.push(Part::Records(records.into_iter().filter_map(SavedKey::of).collect())),
+                if !records.is_empty() {
+                    parts.push(Part::Keys(records));
                 }
             }
             _ => return Err(unexpected()),

@@ -50,11 +50,10 @@ pub enum RequestBody {
     Admin(AdminRequest),
     /// A MapReduce request, for the coordinator at the shard's leader or for a worker.
     MapReduce(MapReduceRequest),
-    /// From a follower to the leader: what must be applied before the reads that wait there may be answered? Requires
-    /// feature level `REPLICA_READS`.
+    /// From a follower to the leader: what must be applied before the reads that wait there may be answered?
     #[doc(hidden)]
     ReadIndex,
-    /// The same, from a follower that is a majority together with the leader. Requires feature level `WITNESSES`.
+    /// The same, from a follower that is a majority together with the leader.
     #[doc(hidden)]
     WitnessedReadIndex(Witness),
 }
@@ -70,8 +69,7 @@ pub enum Consistency {
     /// Whatever the node has applied, which may be arbitrarily old.
     Stale,
     /// As fresh as `Linearizable`, but any replica answers, which takes load off the leader. A follower first asks the
-    /// leader how much of the log it must apply. If it lags, the client sends the read to the leader instead, as it
-    /// does below feature level 7.
+    /// leader how much of the log it must apply. If it lags, the client sends the read to the leader instead.
     Replica,
 }
 
@@ -94,7 +92,7 @@ pub enum Answer {
     /// To a MapReduce request.
     MapReduce(MapReduceReply),
     /// Never sent: the clerk returns this for a rejection that [`Error`](crate::Error) has no
-    /// variant for. Only requests of feature level [`HISTORY`](crate::logic::features::HISTORY) get one.
+    /// variant for.
     #[serde(skip)]
     Rejected(KvError),
     /// To [`RequestBody::ReadIndex`].
@@ -148,6 +146,12 @@ impl ServerError {
     /// Returns the answer to a request that has reached the limit with this name.
     pub(crate) fn busy(limit: &str) -> ServerError {
         ServerError::Busy { limit: limit.to_owned() }
+    }
+
+    /// The answer of a cluster whose data has not risen to the oldest feature level that nodes serve.
+    #[cfg(feature = "server")]
+    pub(crate) fn not_risen() -> Self {
+        Self::busy("requests before old data has risen to a supported feature level; see `quorate status`")
     }
 
     /// Returns the answer that makes a client send a request again, to be judged by newer rights.

@@ -1,4 +1,4 @@
-//! The messages with which nodes check each other's data, and heal a node. They need feature level 11.
+//! The messages with which nodes check each other's data, and heal a node.
 
 use actix::Message;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub enum IntegrityMessage {
         /// Its catalog, or a newer one.
         catalog: Box<Catalog>,
     },
-    /// From the dialler, if both programs support feature level 12: the log of one of its replicas. It precedes the
+    /// From the dialler: the log of one of its replicas. It precedes the
     /// Raft messages of a connection or of a new term, and follows other changes within a second.
     Log {
         /// The shard.
@@ -49,12 +49,12 @@ pub enum IntegrityMessage {
         /// `None` if the node has no replica.
         summary: Option<Box<LogSummary>>,
     },
-    /// Like `WentBack`, if both programs support feature level 12.
+    /// Like `WentBack`, from a node that has a cluster map.
     Outdated {
         /// The newest placement in the map of the acceptor.
         placement: u64,
     },
-    /// From the dialler, once a second from feature level 12 on: measures the round trip.
+    /// From the dialler, once a second: measures the round trip.
     Probe {
         /// The time by a clock of the sender.
         sent_us: u64,

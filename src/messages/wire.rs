@@ -51,10 +51,10 @@ pub enum Packet {
     /// settings of all founders, or 0 while the sender is not connected to all of them. See
     /// [`Founding`](crate::logic::founding::Founding).
     Founding(u64),
-    /// From a client to a node that supports feature level 7: the client no longer waits for the read with this ID. The
+    /// From a client to a node: the client no longer waits for the read with this ID. The
     /// read still gets a response.
     Cancel(u64),
-    /// From feature level 7 on, precedes each `Map`: the catalog that belongs to it, or a newer one.
+    /// Precedes each `Map`: the catalog that belongs to it, or a newer one.
     #[doc(hidden)]
     Catalog(Box<Catalog>),
     /// Instead of `Hello`, from a node that starts on the files of etcd: asks for the cluster that has taken over.
@@ -65,7 +65,7 @@ pub enum Packet {
         /// The ID of the member.
         member_id: u64,
     },
-    /// From a client within a node to a node that supports feature level 9. It holds for the requests that follow.
+    /// From a client within a node to a node. It holds for the requests that follow.
     #[doc(hidden)]
     Within {
         /// The number of the cluster map that the client's node has. While it lacks a change of rights, the client is
@@ -75,7 +75,7 @@ pub enum Packet {
         #[serde(default)]
         visitor: Option<Visitor>,
     },
-    /// From a node to a node, from feature level 10 on: a step of a transaction for another node, which the sender
+    /// From a node to a node: a step of a transaction for another node, which the sender
     /// cannot reach. The response comes back the same way.
     #[doc(hidden)]
     Relay {
@@ -84,11 +84,10 @@ pub enum Packet {
         /// The request.
         request: Box<Request>,
     },
-    /// Between nodes that support feature level 11: a check of their data, or a step of a heal.
+    /// Between nodes: a check of their data, or a step of a heal.
     #[doc(hidden)]
     Integrity(Box<IntegrityMessage>),
-    /// Names the client host for the requests that follow. Sent by a client within a node, or by a relay, to a node
-    /// that supports feature level 13.
+    /// Names the client host for the requests that follow. Sent by a client within a node, or by a relay, to a node.
     #[doc(hidden)]
     From {
         /// The host of the client for which the requests are made; empty for the node itself.
@@ -105,7 +104,7 @@ pub enum Visitor {
     Anonymous,
     /// The port trusts its certificate.
     Certified,
-    /// From feature level 11 on: a user, with the fields of its `Login`.
+    /// A user, with the fields of its `Login`.
     User {
         name: String,
         seal: String,

@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use super::transport::Security;
 use crate::logic::access::{Token, Users, user_of};
-use crate::logic::features::Level;
+use crate::logic::features::{Level, OLDEST};
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Welcome};
 
@@ -28,7 +28,8 @@ pub const MAX_HELLO: usize = 4 << 10;
 pub const MAX_WELCOME: usize = 64 << 10;
 
 /// The oldest supported protocol version, as sent in the handshake; 0 if only one version is supported.
-const OLDEST: u32 = if OLDEST_PROTOCOL_VERSION == PROTOCOL_VERSION { 0 } else { OLDEST_PROTOCOL_VERSION };
+const OLDEST_ANNOUNCED: u32 =
+    if OLDEST_PROTOCOL_VERSION == PROTOCOL_VERSION { 0 } else { OLDEST_PROTOCOL_VERSION };
 
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ impl Identity {
     pub fn welcome(&self, nodes: Vec<(NodeId, String)>) -> Welcome {
         Welcome {
             version: PROTOCOL_VERSION,
-            oldest: OLDEST,
+            oldest: OLDEST_ANNOUNCED,
             level: self.level,
             cluster: self.cluster.clone(),
             node: self.node,
@@ -72,7 +73,7 @@ impl Identity {
 pub fn client_hello(cluster: &str) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
-        oldest: OLDEST,
+        oldest: OLDEST_ANNOUNCED,
         level: 0,
         cluster: cluster.to_owned(),
         node: None,
@@ -132,6 +133,17 @@ pub enum HandshakeError {
         theirs: Level,
         /// The level that the cluster uses.
         used: Level,
+    },
+    /// The program of the other node is older than any with which this one can work. That node need not stop.
+    #[error(
+        "{node} runs a release that supports only feature level {theirs}: stop all nodes before you upgrade them, or \
+         upgrade them to 0.8.0 first (see docs/upgrade-older.md)"
+    )]
+    TooOld {
+        /// The node.
+        node: NodeId,
+        /// The highest level that its program supports.
+        theirs: Level,
     },
     /// The other side belongs to another cluster.
     #[error(
@@ -287,6 +299,7 @@ pub fn check_welcome(
     let actual = welcome.node;
     match expected {
         Some(expected) if expected != actual => Err(HandshakeError::WrongNode { expected, actual }),
+        _ if welcome.level < OLDEST => Err(HandshakeError::TooOld { node: actual, theirs: welcome.level }),
         _ => Ok(Peer::Node { node: actual, store: welcome.store, level: welcome.level }),
     }
 }
@@ -356,7 +369,7 @@ mod tests {
             node: NodeId(node),
             store: 100 + node,
             shards: 1,
-            level: 1,
+            level: OLDEST,
         };
         let check = |peer_store, dialler, acceptor| {
             let hello = Hello { peer_store, recovery: dialler, ..identity(1).hello() };

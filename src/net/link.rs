@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::absence::Absence;
 use super::connection::{Connection, Disconnect, is_hang_up};
 use super::faults::LinkFaults;
-use super::handshake::{HandshakeError, Peer, client_hello};
+use super::handshake::Peer;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, dial};
 use super::outbound::Outbound;
@@ -154,11 +153,11 @@ impl Link {
                     connection.load = Some(self.router.context.probes.sent_bytes.clone());
                     connection.is_shared = self.router.me().shards > 1;
                     let since = Instant::now();
-                    let Peer::Node { store, level, .. } = connection.peer() else {
+                    let Peer::Node { store, .. } = connection.peer() else {
                         unreachable!("only nodes send a welcome");
                     };
                     let reason = {
-                        self.router.context.trust.open_link(self.to, level, &self.outbound);
+                        self.router.context.trust.open_link(self.to, &self.outbound);
                         let _connected = Connected(self);
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
@@ -234,41 +233,10 @@ impl Link {
     }
 
     async fn connect(&self, address: &str) -> Result<Connection, OpenError> {
-        self.spare_older_program(address).await?;
         let expected = Some((self.to, &*self.router));
         let (connection, _) =
             dial(&*self.transport, address, &self.current_hello(), expected, &self.settings).await?;
         Ok(connection)
-    }
-
-    /// Up to 0.3.0, a node stops on the hello of any recovered copy. So a recovered node first asks as a client, and
-    /// fails if the peer has an older program and lacks the recovery.
-    async fn spare_older_program(&self, address: &str) -> Result<(), OpenError> {
-        let recovery = self.router.map().map_or(0, |map| map.recovery);
-        if recovery == 0 || !self.has_left() {
-            return Ok(());
-        }
-        let me = self.router.me();
-        // With the ID of a data directory, a client needs no login for the welcome.
-        let hello = Hello { store: me.store, ..client_hello(&me.cluster) };
-        let welcome = match dial(&*self.transport, address, &hello, None, &self.settings).await {
-            Ok((_, welcome)) => welcome,
-            Err(OpenError::Goodbye { reason, .. }) => {
-                return match Absence::parse(&reason) {
-                    Absence::WaitsToHeal => Ok(()),
-                    // The refusal of a client says nothing about the data of this node.
-                    Absence::Unexplained => Err(OpenError::Goodbye { reason, fatal: false }),
-                };
-            }
-            Err(error) => return Err(error),
-        };
-        if welcome.level >= me.level || welcome.recovery >= recovery {
-            return Ok(());
-        }
-        if self.router.knows_store(welcome.store) {
-            self.router.raise_recovery_alarm(self.to, address, self.to);
-        }
-        Err(HandshakeError::Recovered { node: self.to }.into())
     }
 
     /// If the map decides the address of this node, that may have changed since the node started.

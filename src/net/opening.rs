@@ -26,7 +26,6 @@ use super::settings::NetSettings;
 use super::tls;
 use super::transport::{Arrival, Security, Stream, Transport};
 use crate::logic::access::Token;
-use crate::logic::features::HEALING;
 use crate::logic::ids::NodeId;
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::{Hello, Packet, Welcome};
@@ -209,14 +208,14 @@ async fn greet(
     let outcome = with_timeout(settings, &has_password, async {
         send(&mut stream, &Packet::Hello(hello.clone())).await?;
         // A node that has missed a heal gets the cluster map instead of a welcome.
-        let limit = if hello.level >= HEALING { settings.max_frame } else { MAX_WELCOME };
+        let limit = if hello.node.is_some() { settings.max_frame } else { MAX_WELCOME };
         match first_frame(&mut stream, &mut buffer, limit).await? {
             Packet::Welcome(welcome) => {
                 let peer = handshake::check_welcome(&hello, expected.map(|(node, _)| node), &welcome)?;
                 if let Some((node, router)) = expected {
                     check_recovery(router, node, address, &hello, &welcome)?;
                     router.check_peer(peer)?;
-                    if let Some(watermark) = router.context.trust.watermark(welcome.level) {
+                    if let Some(watermark) = router.context.trust.watermark() {
                         send(&mut stream, &watermark.into()).await?;
                     }
                 }

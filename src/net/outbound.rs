@@ -297,7 +297,7 @@ impl Outbound {
         state.pong = None;
         let State { packets, stats, .. } = &mut *state;
         packets.retain(|(packet, cost)| {
-            // The next connection may lead to an older program, which cannot read all messages about integrity.
+            // Messages about integrity belong to one connection, which begins with its own watermark.
             let stale =
                 matches!(packet, Packet::Raft(_)) || (!connected && matches!(packet, Packet::Integrity(_)));
             if stale {

@@ -54,7 +54,6 @@ use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::kv_server::BatchGroup;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
-use crate::logic::features::HEALING;
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::messages::host::HostStateChanged;
@@ -372,7 +371,7 @@ fn assemble(
     for shard in all_shards(config.cluster.shards) {
         if shared.host_state.presence(shard) == Presence::Here {
             let state = recovered.shards.remove(&shard).unwrap_or_default();
-            if state.last().index > 0 && shared.router.level() >= HEALING {
+            if state.last().index > 0 {
                 shared.context().trust.require_confirmation(shard);
             }
             root = root.child(replica(shard, state));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, TreeRef};
 
-use self::clerks::UserClerks;
+use self::clerks::PortClerks;
 use super::assembly::server::server_name;
 use super::assembly::shard::Shard;
 use super::assembly::shared::Shared;
@@ -191,7 +191,7 @@ pub(super) fn supervisor(
         || (is_set(&config.etcd.client_authority) && !trust_certificates);
     let policy = settings::restart_policy(config);
     let net = settings::net(config);
-    let (clerks, clerks_supervisor) = UserClerks::new(shared, seed);
+    let (clerks, clerks_supervisor) = PortClerks::new(shared, seed);
     let max_request_bytes = settings::bytes(config.etcd.max_request_bytes);
     let of_urls = config.clone();
     let me = shared.node;

@@ -30,7 +30,6 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Accounts, Token};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::Catalog;
-use crate::logic::features::ROTATION;
 use crate::logic::mapreduce::record::WorkerIncarnation;
 use crate::logic::restart::RestartPolicy;
 use crate::mapreduce::task::memory_for_slot;
@@ -141,8 +140,7 @@ async fn update_users(client: Client, router: Arc<Router>) {
     loop {
         if let Ok(map) = client.cluster().await {
             // The map has only the newest token of each user.
-            if map.level >= ROTATION
-                && map.number != known_map
+            if map.number != known_map
                 && let Ok(roster) = client.roster(false).await
             {
                 let accounts = Accounts { rotations: roster.accounts.rotations, ..Accounts::default() };

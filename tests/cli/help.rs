@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::Command;
 
 use quorate::internal::cli::{GROUPS, OTHER_NAMES, check_words, definition, rewrite};
-use quorate::internal::logic::features::{FIRST, Level, NEWEST};
+use quorate::internal::logic::features::{Level, NEWEST, OLDEST};
 
 fn read(page: &str) -> String {
     std::fs::read_to_string(common::project_file(page)).expect("the page exists")
@@ -69,7 +69,7 @@ fn every_feature_level_is_listed() {
     let section =
         page.split("\n## ").find(|it| it.starts_with("Feature levels\n")).expect("the section exists");
     let listed: Vec<Level> = first_cells(section).filter_map(|cell| cell.parse().ok()).collect();
-    assert_eq!(listed, Vec::from_iter(FIRST..=NEWEST), "the levels in docs/upgrade.md");
+    assert_eq!(listed, Vec::from_iter(OLDEST..=NEWEST), "the levels in docs/upgrade.md");
 }
 
 #[test]

@@ -149,8 +149,13 @@ async fn no_command_reports_the_shards_that_answer_as_all() {
 
 #[tokio::test]
 async fn leases_without_a_known_client_make_the_list_of_an_owner_incomplete() {
-    let cluster = Cluster::start_at_level(12, 1, &[1], "").await;
-    output(&cluster, "", "lease grant 1h");
+    let (source, cluster) = (Cluster::start(1, ""), Cluster::start(1, ""));
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("all.backup");
+    output(&source, "", "lease grant 1h");
+    // A backup does not record the clients of its leases.
+    output(&source, "", &format!("backup {}", file.display()));
+    output(&cluster, "", &format!("restore {}", file.display()));
     for verb in ["list", "revoke"] {
         let line = format!("lease {verb} --owner 127.0.0.1");
         let (code, _, stderr) = execute(&cluster, "", &line, "");

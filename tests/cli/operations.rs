@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use common::{Cluster, quorate, run};
 use quorate::client::Pages;
-use quorate::internal::logic::features::OWNERS;
 use quorate::internal::logic::kv::op::{
     Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Select, Txn,
 };
@@ -245,12 +244,8 @@ async fn pages_show_each_shard_at_one_revision() {
 
 #[tokio::test]
 async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
-    let (new, old) = (start(1).await.0, Cluster::start_at_level(OWNERS, 1, &[1], "").await);
-    for (cluster, consistency, compacts) in [
-        (&new, Consistency::Linearizable, true),
-        (&new, Consistency::Stale, false),
-        (&old, Consistency::Linearizable, false),
-    ] {
+    let cluster = start(1).await.0;
+    for (consistency, compacts) in [(Consistency::Linearizable, true), (Consistency::Stale, false)] {
         let client = cluster.client().await.with_deadline(Duration::from_secs(60));
         let keys = numbered("k", 9);
         put_all(&client, &keys).await;
@@ -270,10 +265,6 @@ async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
         listed.extend(remaining(&mut pages).await);
         assert_eq!((keys_of(&listed), &listed[8].value[..]), (keys, &b"new"[..]));
         assert!(!pages.is_consistent());
-    }
-    assert_eq!(output(&old, "range --keys-only", "").lines().count(), 9);
-    for line in ["range --count", "expire k00 1h", "del --prefix k", "lease list"] {
-        fails(&old, line, 1, "needs feature level 6");
     }
 }
 

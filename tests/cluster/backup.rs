@@ -14,7 +14,6 @@ use common::writers::Writers;
 use common::{Cluster, project_file};
 use futures_util::stream::{StreamExt, iter};
 use quorate::Client;
-use quorate::internal::logic::features::OWNERS;
 use quorate::internal::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 use quorate::logic::ids::{NodeId, ShardId};
 
@@ -153,19 +152,6 @@ async fn versions_revisions_and_leases_are_restored_with_any_number_of_shards() 
             }
         }
     }
-}
-
-#[tokio::test]
-async fn a_cluster_of_an_earlier_level_writes_a_backup_that_its_release_can_read() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("all.backup");
-    let old = Cluster::start_at_level(OWNERS, 1, &[1], "").await;
-    fill(&old.client().await, 3).await;
-    quorate(&old.addresses.join(","), &["backup", file.to_str().expect("UTF-8")])
-        .expect("the backup succeeds");
-    let saved = std::fs::read(file).expect("the file exists");
-    assert!(saved.starts_with(b"quorate backup 1\n"));
-    assert_eq!(quorate::internal::maintenance::backup::verify(&saved[..]).expect("it is valid"), 3);
 }
 
 /// A node keeps a limited number of copies for backups, and a node that is down must not delay each shard.

@@ -3,7 +3,6 @@
 use common::Cluster;
 use common::wait::wait_until;
 use futures_util::future::try_join_all;
-use quorate::internal::logic::features::REPLICAS;
 use quorate::internal::logic::kv::op::{Op, Order, Range, Select};
 use quorate::internal::messages::client::{Consistency, Request, RequestBody, Response, ServerError};
 use quorate::internal::messages::wire::Packet;
@@ -50,8 +49,6 @@ async fn slow_reads_let_small_ones_pass_and_end_when_they_are_cancelled() {
     let batch =
         |first: u32| client.batch((first..first + 100).map(|n| Op::put(format!("{n:05}"), "")).collect());
     try_join_all((0..20_000).step_by(100).map(batch)).await.expect("the writes succeed");
-    wait_until("the level is raised", async || client.cluster().await.is_ok_and(|map| map.level >= REPLICAS))
-        .await;
     client.count(Range::default(), 0).await.expect("the history has started");
     // Each sorts another range, so no result can be reused.
     let slow = |id: u64| {

@@ -6,13 +6,11 @@ mod moments;
 
 use std::cell::Cell;
 use std::process::Stdio;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::{Certificates, Cluster};
 use futures_util::future::join_all;
 use quorate::client::{Compare, Lifetime, NodeId, Op, OpResult, Range, ShardId, Sharding, Txn};
-use quorate::internal::logic::features::{NEWEST, REPLICAS};
 use quorate::internal::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions, Error};
 
@@ -247,31 +245,6 @@ async fn a_shard_without_a_majority_is_named_and_blocks_only_its_transactions() 
     wait_until_idle(&cluster, &client).await;
     let after = numbers(&client, &keys).await;
     assert!(after == [after[0]; 3] && (0..=1).contains(&(after[0] - before[0])), "{before:?} {after:?}");
-}
-
-#[tokio::test]
-async fn transactions_across_shards_wait_for_the_upgrade_of_the_last_node() {
-    let mut cluster = Cluster::start_at_level(REPLICAS, 2, &[1, 2], "").await;
-    let (client, keys) = (cluster.client().await.with_deadline(DEADLINE), keys_of::<2>("k"));
-    let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("all.backup");
-    let backup = ["backup", file.to_str().expect("UTF-8"), "--timeout", "60s"];
-    cluster.level.store(0, Ordering::Relaxed);
-    for node in cluster.nodes() {
-        let refused = client.batch(incr_all(&keys)).await.expect_err("a node is old");
-        assert!(matches!(refused, Error::Invalid(_)), "{refused:?}");
-        let refused = client.atomic().pages(Range::default()).all().await.expect_err("a node is old");
-        assert!(refused.to_string().contains("needs feature level 8"), "{refused}");
-        let (code, _, stderr) = cluster.run(&backup);
-        assert!(code == Some(0) && stderr.contains("a moment of its own"), "{stderr}");
-        cluster.kill_node(node);
-        cluster.start_node(node);
-    }
-    cluster.wait_for("the first transaction", async || client.batch(incr_all(&keys)).await.ok()).await;
-    assert_eq!(numbers(&client, &keys).await, [1, 1]);
-    assert_eq!(client.cluster_at(u64::MAX).await.expect("the cluster answers").level, NEWEST);
-    let (code, _, stderr) = cluster.run(&backup);
-    assert_eq!((code, &*stderr), (Some(0), ""));
 }
 
 #[tokio::test]

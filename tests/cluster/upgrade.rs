@@ -7,7 +7,7 @@ use common::recorder::Recorder;
 use common::wait::{wait_for, wait_until, with_details};
 use common::writers::Writers;
 use common::{Cluster, tail};
-use quorate::internal::logic::features::{FIRST, NEWEST};
+use quorate::internal::logic::features::{NEWEST, OLDEST};
 use quorate::logic::ids::NodeId;
 
 use super::members::quorate;
@@ -44,7 +44,7 @@ async fn clients_see_no_error_during_a_rolling_restart() {
 #[tokio::test]
 async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused() {
     let run = Run::from_environment(0);
-    let mut cluster = Cluster::start_at_level(FIRST, 1, &[1, 1, 1], "").await;
+    let mut cluster = Cluster::start_at_level(OLDEST, 1, &[1, 1, 1], "").await;
     let endpoints = cluster.addresses.join(",");
     let recorder =
         Recorder::start(random_faults::clients(&cluster, 8, false).await, vec![], run.pause, run.seed);
@@ -53,8 +53,10 @@ async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused()
     let mut nodes: Vec<NodeId> = cluster.nodes().collect();
     fastrand::Rng::with_seed(run.seed).shuffle(&mut nodes);
     for (upgraded, node) in nodes.iter().enumerate() {
-        let refused = quorate(&endpoints, &["incr", "visits"]).expect_err("a node is old");
-        assert!(refused.contains("needs feature level 2, and the cluster uses 1"), "{refused}");
+        assert_eq!(
+            cluster.client().await.cluster_at(u64::MAX).await.expect("the cluster answers").level,
+            OLDEST
+        );
         cluster.kill_node(*node);
         cluster.start_node(*node);
         let status = run_with_retries(&cluster, &["status"]).await;
@@ -66,31 +68,32 @@ async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused()
         let waits = format!("new features wait for {}: upgrade or remove it", old.join(", "));
         assert_eq!(status.contains(&waits), !old.is_empty(), "{waits}\n{status}");
     }
-    assert_eq!(run_with_retries(&cluster, &["incr", "visits"]).await, "1\n");
-    assert_eq!(run_with_retries(&cluster, &["incr", "visits", "-3"]).await, "-2\n");
-    let refused = quorate(&endpoints, &["incr", "visits", &i64::MIN.to_string()]).expect_err("too small");
-    assert!(
-        refused.contains("\"visits\" is not a whole number, or the sum needs more than 64 bits"),
-        "{refused}"
-    );
     let served = recorder.wait_for_successes_since(Instant::now()).await;
     assert!(served, "not all clients are served\n{}", tail(&cluster.log(), 80));
     let client = cluster.client().await;
     random_faults::assert_linearizable("an upgrade", &run, recorder.finish(&client).await);
 
     // From now on an old release must neither join nor start, even if this node has not stored the new level yet.
-    assert_eq!(client.cluster().await.expect("the cluster answers").level, NEWEST);
-    let level = FIRST.to_string();
+    wait_until("the level to rise", async || {
+        client.cluster_at(u64::MAX).await.is_ok_and(|map| map.level == NEWEST)
+    })
+    .await;
+    wait_until("each node to know it", async || {
+        let status = run_with_retries(&cluster, &["status"]).await;
+        !status.contains("stays at feature level")
+    })
+    .await;
+    let level = OLDEST.to_string();
     let mut join = common::quorate(&cluster.addresses, &["node", "--join", &endpoints, "--level", &level]);
     let (code, _, stderr) = common::run(join.arg("--data").arg(cluster.data_dir(NodeId(4))));
-    assert!(code == Some(2) && stderr.contains("supports only level 1"), "{code:?} {stderr}");
+    assert!(code == Some(2) && stderr.contains("supports only level 13"), "{code:?} {stderr}");
     assert_eq!(client.cluster().await.expect("the cluster answers").nodes.len(), 3);
-    cluster.level.store(FIRST, std::sync::atomic::Ordering::Relaxed);
+    cluster.level.store(OLDEST, std::sync::atomic::Ordering::Relaxed);
     cluster.kill_node(nodes[0]);
     cluster.start_node(nodes[0]);
     assert_eq!(cluster.ended(nodes[0]).await, Some(65));
     let log = cluster.log();
-    let why = format!("supports only level 1; start {} with the version that the other nodes run", nodes[0]);
+    let why = format!("supports only level 13; start {} with the version that the other nodes run", nodes[0]);
     assert!(log.contains(&why), "{}", tail(&log, 20));
     cluster.level.store(0, std::sync::atomic::Ordering::Relaxed);
     cluster.start_node(nodes[0]);
@@ -115,7 +118,6 @@ async fn a_cluster_that_is_created_with_a_hold_rises_when_its_nodes_restart_with
     let mut cluster = Cluster::start_without_launcher(1, &format!("[upgrade]\n{hold}\n")).await;
     let endpoints = cluster.addresses.join(",");
     let status = run_with_retries(&cluster, &["status", "--json"]).await;
-    // The Helm chart reads this.
     assert!(status.contains(&format!("n1 stays at feature level {}", NEWEST - 1)), "{status}");
     let upgrade = serde_json::from_str::<serde_json::Value>(&status).expect("JSON")["upgrade"].take();
     assert_eq!((&upgrade["level"], &upgrade["held_by"]), (&(NEWEST - 1).into(), &[1].into()), "{upgrade}");
@@ -141,7 +143,7 @@ fn a_hold_that_is_no_level_is_refused() {
     let url = format!("http://{}", taken.local_addr().expect("an address"));
     let etcd = ["etcd", "--listen-peer-urls", &url, "--data-dir"];
     let node = ["node", "--id", "9", "--data"];
-    for (value, args) in [("1", node), ("120", node), ("0.6.0", etcd)] {
+    for (value, args) in [("12", node), ("120", node), ("0.6.0", etcd)] {
         let mut command = common::quorate(&[], &args);
         let (code, _, error) = common::run(command.arg(dir.path()).env("QUORATE_HOLD_LEVEL", value));
         assert!(code == Some(2) && error.contains("such as 13 for a way back to 0.8.0"), "{code:?} {error}");

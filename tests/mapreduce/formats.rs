@@ -355,16 +355,15 @@ fn truncated_files_and_archives_fail_the_job(place: &Place<'_>) {
     assert_contains(&place.fail(&["sort", "-i", "archive.gz"]), &["archive.gz contains an archive"]);
 }
 
-/// An option keeps a job away from older workers.
 #[test]
-fn only_jobs_with_input_that_older_workers_misread_have_an_option() {
+fn a_plan_notes_input_that_is_not_plain_gzip_or_zstd() {
     let dir = tempfile::tempdir().expect("a directory");
     let has_option = |name: &str, content: &[u8]| {
         let path = dir.path().join(name);
         fs::write(&path, content).expect("written");
         let job = builtin::job("wc", &[], vec![path.display().to_string()], "out").expect("a job");
         let plan = plan::plan("1".into(), job, 1, &Functions::builtin(), &Control::default());
-        !plan.expect("planned").setup.job.environment.is_empty()
+        plan.expect("planned").setup.job.options.has_new_formats
     };
     let (text, marked) = ("café\r\n".as_bytes(), "\u{feff}text".as_bytes());
     let streamed = zstd::encode_all(text, 19).expect("no I/O error in memory");

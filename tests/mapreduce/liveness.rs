@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 
 use common::Cluster;
 use common::wait::block_until;
-use quorate::internal::logic::features::{JOB_OPTIONS, OWNERS};
 use quorate::internal::logic::mapreduce::record::{WorkerId, WorkerIncarnation};
 use quorate::internal::logic::mapreduce::report::Report;
 use quorate::internal::mapreduce::task::Control;
@@ -24,9 +23,6 @@ use crate::processes::{
     success_report, wait_for_workers, wait_with_deadline,
 };
 use crate::text;
-
-/// A variable that is an option of the job, whatever options there are.
-const OPTION: (&str, &str) = ("QUORATE_MR_OPTION_EXAMPLE", "1");
 
 /// Writes an input file, and returns its path.
 fn input(dir: &Path, text: &str) -> String {
@@ -127,33 +123,13 @@ fn a_job_waits_for_the_first_worker() {
     assert_eq!(text::sorted_output(&out), "a\n");
 }
 
-/// Returns the plan of a job with an option.
-fn plan_with_option(input: String, out: &Path) -> Box<Plan> {
-    let mut job = builtin::job("sort", &[], vec![input], out.to_str().expect("UTF-8")).expect("a valid job");
-    job.environment.push((OPTION.0.into(), OPTION.1.into()));
+fn plan_of_sort(input: String, out: &Path) -> Box<Plan> {
+    let job = builtin::job("sort", &[], vec![input], out.to_str().expect("UTF-8")).expect("a valid job");
     Box::new(plan::plan(String::new(), job, 1, &Functions::builtin(), &Control::default()).expect("a plan"))
 }
 
 #[test]
-fn a_job_with_options_is_refused_until_all_nodes_understand_them() {
-    let cluster = block_on(Cluster::start_at_level(OWNERS, 1, &[1], "[mapreduce]\nenabled = true\n"));
-    let dir = tempfile::tempdir().expect("a directory");
-    let (input, out) = (input(dir.path(), "a\n"), dir.path().join("out"));
-    let expected = format!("(example): it needs feature level {JOB_OPTIONS}, but the cluster uses {OWNERS}");
-    let job = ["--mapper", "cat", "-i", &input];
-    let refused =
-        submit(&cluster, &out, &[&job[..], &["--env", &format!("{}={}", OPTION.0, OPTION.1)]].concat());
-    assert!(String::from_utf8_lossy(&refused.stdout).contains(&expected), "{refused:?}");
-    assert!(!refused.status.success() && !out.exists(), "{refused:?}");
-    // The coordinator does not rely on the client.
-    let request = MapReduceRequest::Submit { token: 1, plan: plan_with_option(input.clone(), &out) };
-    let refused = block_on(async { cluster.client().await.call(Action::MapReduce(request)).await });
-    assert!(refused.as_ref().is_err_and(|error| error.to_string().contains(&expected)), "{refused:?}");
-    success_report(submit(&cluster, &out, &job));
-}
-
-#[test]
-fn a_job_with_options_waits_for_a_worker_that_understands_them() {
+fn a_job_waits_for_a_worker_that_is_not_too_old() {
     let config = "[mapreduce]\nenabled = true\nworker = false\nworker_timeout_ms = 60000\n";
     let test = JobTest::with_cluster(Cluster::start(1, config), FileSystems::Shared);
     let (input, out) = (input(test.path(), "a\n"), test.path().join("out"));
@@ -170,7 +146,7 @@ fn a_job_with_options_waits_for_a_worker_that_understands_them() {
     };
     let answer = block_on(async {
         let client = test.cluster.client().await;
-        client.submit_job(1, *plan_with_option(input, &out)).await.expect("the job is accepted");
+        client.submit_job(1, *plan_of_sort(input, &out)).await.expect("the job is accepted");
         client.call(Action::MapReduce(MapReduceRequest::Report(Box::new(report)))).await
     });
     let Ok(Answer::MapReduce(MapReduceReply::Orders(orders))) = answer else { panic!("{answer:?}") };

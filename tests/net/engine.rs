@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::internal::logic::cluster::{ClusterMap, Member};
+use quorate::internal::logic::features::OLDEST;
 use quorate::internal::logic::kv::op::{KvError, Op, OpResult, Record, Reply};
 use quorate::internal::logic::raft::message::{Envelope, Message};
 use quorate::internal::messages::client::*;
@@ -14,7 +15,7 @@ use quorate::internal::messages::wire::{Hello, PROTOCOL_VERSION, Packet};
 use quorate::internal::net::codec::Codec;
 use quorate::internal::net::connection::{Connection, Disconnect};
 use quorate::internal::net::faults::LinkFaults;
-use quorate::internal::net::handshake::{HandshakeError, Identity, Peer, client_hello};
+use quorate::internal::net::handshake::{HandshakeError, Identity, Peer, check_welcome, client_hello};
 use quorate::internal::net::link::{Backoff, Link, LinkEvent};
 use quorate::internal::net::listener::Listener;
 use quorate::internal::net::log_limiter::LogLimiter;
@@ -39,7 +40,7 @@ fn simulate<T>(work: impl Future<Output = T>) -> T {
 }
 
 fn identity(node: u64) -> Identity {
-    Identity { cluster: "test".to_owned(), node: NodeId(node), store: 100 + node, shards: 1, level: 1 }
+    Identity { cluster: "test".to_owned(), node: NodeId(node), store: 100 + node, shards: 1, level: OLDEST }
 }
 
 fn addresses() -> Vec<(NodeId, String)> {
@@ -228,7 +229,7 @@ fn requests_are_answered_in_order() {
         let settings = NetSettings::default();
         let _node = start(&network, 1, settings.clone(), false).await;
         let connection = call(&network, &client_hello(""), None).await.expect("welcome");
-        assert_eq!(connection.peer(), Peer::Node { node: NodeId(1), store: 101, level: 1 });
+        assert_eq!(connection.peer(), Peer::Node { node: NodeId(1), store: 101, level: OLDEST });
         let client = run(connection, &settings);
         for id in 0..1000 {
             client.outbound.try_send(get(id)).expect("queued");
@@ -284,7 +285,7 @@ fn cluster_map() -> ClusterMap {
         (node, Member { address, store: identity(node.0).store, removed: false })
     };
     let groups = [(GroupId(1), (1..=3).map(NodeId).collect())].into();
-    ClusterMap::initial("test", 1, 1, addresses().into_iter().map(member).collect(), groups)
+    ClusterMap::initial("test", 1, OLDEST, addresses().into_iter().map(member).collect(), groups)
 }
 
 #[test]
@@ -315,7 +316,7 @@ fn a_node_that_is_in_the_cluster_map_does_not_stop_because_a_foreign_node_refuse
     simulate(async {
         let network = MemoryNetwork::new(1);
         let foreign = start(&network, 1, NetSettings::default(), false).await;
-        let other = Peer::Node { node: NodeId(2), store: 5, level: 1 };
+        let other = Peer::Node { node: NodeId(2), store: 5, level: OLDEST };
         foreign.router.check_peer(other).expect("the first data directory is accepted");
         let router = Router::new(identity(2), addresses());
         assert!(router.adopt(cluster_map()));
@@ -332,12 +333,29 @@ fn the_dialler_checks_the_data_directory_too() {
         let network = MemoryNetwork::new(1);
         let _node = start(&network, 1, NetSettings::default(), false).await;
         let router = Router::new(identity(2), addresses());
-        let before = Peer::Node { node: NodeId(1), store: 5, level: 1 };
+        let before = Peer::Node { node: NodeId(1), store: 5, level: OLDEST };
         router.check_peer(before).expect("the first data directory is accepted");
         let (transport, hello) = (network.host("n2"), identity(2).hello());
         let expected = Some((NodeId(1), &*router));
         let error = dial(&*transport, "n1:1", &hello, expected, &NetSettings::default()).await;
         assert!(matches!(error, Err(OpenError::Refused(HandshakeError::Store { actual: 101, .. }))));
+    });
+}
+
+/// An operator upgrades one node of an old cluster. The others must go on.
+#[test]
+fn a_node_that_is_too_old_is_refused_but_need_not_stop() {
+    simulate(async {
+        let network = MemoryNetwork::new(1);
+        let node = start(&network, 1, NetSettings::default(), false).await;
+        assert!(node.router.adopt(ClusterMap { level: OLDEST - 1, ..cluster_map() }));
+        let old = Identity { level: OLDEST - 1, ..identity(2) };
+        let refused = dial(&*network.host("n2"), "n1:1", &old.hello(), None, &NetSettings::default()).await;
+        let Err(OpenError::Goodbye { reason, fatal: false }) = refused else { panic!("{refused:?}") };
+        assert!(reason.contains("stop all nodes") && reason.contains("to 0.8.0 first"), "{reason}");
+
+        let too_old = HandshakeError::TooOld { node: NodeId(2), theirs: OLDEST - 1 };
+        assert_eq!(check_welcome(&client_hello("test"), None, &old.welcome(Vec::new())), Err(too_old));
     });
 }
 

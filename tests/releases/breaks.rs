@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use actix_supervision::{Child, Registry, Strategy, Tree};
 use common::{Cluster, feed, quorate};
 use quorate::Error;
 use quorate::client::{Op, Range, Select};
+use quorate::logic::mapreduce::job::{Function, Job};
 use quorate::node::config::{Config, HttpApi};
 use serde_json::{Value, json};
 
 /// Words that a command no longer accepts.
 pub const REMOVED_WORDS: [(&str, &str); 1] = [("batch", "--syntax auto")];
 
-/// Removes the fields that releases up to 0.8.0 have added to their output for the scripts of c8b55f2.
+/// Removes the fields that releases up to 0.8.0 have added to their output for older programs.
 pub fn remove_old_fields(line: &mut String) {
     let Ok(recorded) = serde_json::from_str::<Value>(line) else { return };
     let mut value = recorded.clone();
@@ -23,7 +25,7 @@ pub fn remove_old_fields(line: &mut String) {
 
 fn remove_from(value: &mut Value) {
     /// Each old field, after a field that tells its object from others with a field of that name.
-    const OLD: [(&str, &str); 10] = [
+    const OLD: [(&str, &str); 11] = [
         ("key", "key_hex"),
         ("value", "value_hex"),
         ("deleted", "existed"),
@@ -34,6 +36,7 @@ fn remove_from(value: &mut Value) {
         ("map", "failed_attempts"),
         ("map", "skipped"),
         ("tenths", "threads"),
+        ("log_bytes", "allows_exact_encoding"),
     ];
     match value {
         Value::Array(elements) => elements.iter_mut().for_each(remove_from),
@@ -110,4 +113,30 @@ async fn reads_and_transactions_tell_that_the_history_lacks_a_revision() {
         );
     }
     assert!(!Error::Maybe.is_history_lost());
+}
+
+#[test]
+fn a_job_is_completed_from_its_constructor_and_has_no_option_in_its_environment() {
+    let cat = || Function::command("cat");
+    let mut job = Job { reducers: Some(2), ..Job::new("cat", vec!["in".to_owned()], cat(), cat(), "out") };
+    job.repeat_header();
+    assert_eq!((job.check(), job.environment.len()), (Ok(()), 0));
+    job.environment.push(("QUORATE_MR_OPTION_HEADER".to_owned(), "1".to_owned()));
+    assert!(job.check().is_err_and(|error| error.contains("QUORATE_MR_OPTION_HEADER is reserved")));
+}
+
+#[actix::test]
+async fn a_supervisor_becomes_a_tree_of_the_crate() {
+    struct Idle;
+
+    impl actix::Actor for Idle {
+        type Context = actix::Context<Self>;
+    }
+
+    let (registry, limit) = (Registry::new(1), Duration::from_secs(600));
+    let tree = Tree::new("root").strategy(Strategy::OneForAll).start_timeout(limit).hang_timeout(limit);
+    let app = tree.child(Child::new("idle", |_| Idle)).start_in(&registry);
+    app.ready().await.expect("it starts");
+    assert_eq!(registry.actors(), ["root/idle"]);
+    registry.block("root/idle", Duration::ZERO).expect("it runs");
 }

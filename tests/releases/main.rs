@@ -20,5 +20,6 @@ mod relay;
 mod relay_tls;
 mod remote;
 mod replay;
+mod rise;
 mod sample;
 mod wire;

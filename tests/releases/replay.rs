@@ -31,8 +31,10 @@ const GUARD_DEADLINE: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The errors after which a client repeats its request.
 const RETRIED: [&str; 4] = ["NotLeader", "Busy", "Unknown", "NoSuchShard"];
-/// Wrong results that a release has recorded, each with the right one.
-const CORRECTIONS: [(&str, &str); 1] = [
+/// Wrong or outdated results that a release has recorded, each with the right one.
+const CORRECTIONS: [(&str, &str); 2] = [
+    // The port reports the latest release of etcd.
+    (r#":"3.7.1""#, r#":"3.7.5""#),
     // 5d6c033 showed the value that the revision of a compaction had replaced.
     (
         concat!(
@@ -55,21 +57,23 @@ fn turn_healing_off_before_damage(steps: &mut [Step]) {
 }
 
 #[derive(Deserialize)]
-struct Recording {
+pub struct Recording {
+    #[serde(skip)]
+    path: PathBuf,
     /// The nodes must have the addresses that are in their data. A run listens here while it uses them.
     guard: String,
-    addresses: Vec<String>,
+    pub addresses: Vec<String>,
     /// Whether the cluster uses the certificates that the first step creates.
     secure: bool,
     has_archive: bool,
     config: Vec<String>,
     environment: BTreeMap<String, String>,
-    steps: Vec<Step>,
+    pub steps: Vec<Step>,
 }
 
 #[derive(Deserialize)]
-struct Step {
-    action: Action,
+pub struct Step {
+    pub action: Action,
     /// Whether the step waits for a condition: it is repeated until it has the expected result.
     wait: bool,
     /// The exit code, or the HTTP status.
@@ -80,7 +84,7 @@ struct Step {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Action {
+pub enum Action {
     /// Starts all nodes.
     Start,
     /// Starts the next node with a line of the shell that ends in `exec`.
@@ -153,38 +157,37 @@ pub async fn replay_after(commit: &str, name: &str) {
 /// Repeats a recording of these releases. Then calls `inspect` with the addresses of the nodes, which still run.
 pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
     for release in with_recording(name, releases) {
-        let path = release.join(name).with_extension("json");
-        let mut recording: Recording = read_json(&path);
-        for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
-            CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
-            remove_old_fields(line);
-        }
-        // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
-        let etcd_calls = recording.steps.iter_mut().filter(|step| matches!(step.action, Action::Post { .. }));
-        etcd_calls.filter(|step| step.code == 412).for_each(|step| step.code = 400);
-        if release.ends_with("5d6c033") && name == "etcd" {
-            claim_repeated_locks(&mut recording.steps);
-        }
-        if release.ends_with("2bb2aa3") && name == "python-jobs" {
-            sort_numbers_by_value(recording.steps.last_mut().expect("it shows the output of a new job"));
-        }
-        if release.ends_with("c3af60e") && name == "diverged" {
-            wait_for_both_heals(&mut recording.steps[1]);
-        }
-        turn_healing_off_before_damage(&mut recording.steps);
-        let mut replay = Replay::prepare(&recording, &path).await;
-        for (number, step) in recording.steps.iter().enumerate() {
-            if let Err(problem) = replay.check(step).await {
-                panic!(
-                    "step {number} of {}: {:?}\n{problem}\n{}",
-                    path.display(),
-                    step.action,
-                    replay.logs()
-                );
-            }
+        let recording = load(&release, name);
+        let mut replay = Replay::prepare(&recording).await;
+        for step in &recording.steps {
+            replay.expect(step).await;
         }
         inspect(&recording.addresses).await;
     }
+}
+
+/// Reads a recording, and corrects what today's program does differently.
+pub fn load(release: &Path, name: &str) -> Recording {
+    let path = release.join(name).with_extension("json");
+    let mut recording = Recording { path: path.clone(), ..read_json(&path) };
+    for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
+        CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
+        remove_old_fields(line);
+    }
+    // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
+    let etcd_calls = recording.steps.iter_mut().filter(|step| matches!(step.action, Action::Post { .. }));
+    etcd_calls.filter(|step| step.code == 412).for_each(|step| step.code = 400);
+    if release.ends_with("5d6c033") && name == "etcd" {
+        claim_repeated_locks(&mut recording.steps);
+    }
+    if release.ends_with("2bb2aa3") && name == "python-jobs" {
+        sort_numbers_by_value(recording.steps.last_mut().expect("it shows the output of a new job"));
+    }
+    if release.ends_with("c3af60e") && name == "diverged" {
+        wait_for_both_heals(&mut recording.steps[1]);
+    }
+    turn_healing_off_before_damage(&mut recording.steps);
+    recording
 }
 
 /// 5d6c033 granted a `Lock` or `Campaign` whose key existed without writing the key, so an earlier call could still
@@ -230,15 +233,15 @@ fn sort_numbers_by_value(step: &mut Step) {
 }
 
 /// The directory and the node processes of a run.
-struct Replay<'a> {
+pub struct Replay<'a> {
     recording: &'a Recording,
-    dir: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     nodes: Vec<Child>,
     _guard: TcpListener,
 }
 
 impl<'a> Replay<'a> {
-    async fn prepare(recording: &'a Recording, path: &Path) -> Self {
+    pub async fn prepare(recording: &'a Recording) -> Self {
         let deadline = Instant::now() + GUARD_DEADLINE;
         let _guard = loop {
             match TcpListener::bind(&recording.guard) {
@@ -255,9 +258,27 @@ impl<'a> Replay<'a> {
         let binary = binary().canonicalize().expect("the binary exists");
         std::os::unix::fs::symlink(binary, dir.path().join("bin/quorate")).expect("it is created");
         if recording.has_archive {
-            unpack(&path.with_extension("tar.gz"), dir.path());
+            unpack(&recording.path.with_extension("tar.gz"), dir.path());
         }
         Self { recording, dir, nodes: Vec::new(), _guard }
+    }
+
+    /// Repeats a step, which must have the recorded result.
+    pub async fn expect(&mut self, step: &Step) {
+        if let Err(problem) = self.check(step).await {
+            let number = self.recording.steps.element_offset(step).expect("it is a step of the recording");
+            panic!(
+                "step {number} of {}: {:?}\n{problem}\n{}",
+                self.recording.path.display(),
+                step.action,
+                self.logs()
+            );
+        }
+    }
+
+    /// Returns the output of a line of the shell, whatever its exit code.
+    pub async fn output(&self, line: &str) -> String {
+        self.shell(line).await.expect("the shell runs").output
     }
 
     async fn check(&mut self, step: &Step) -> Result<(), String> {
@@ -289,7 +310,9 @@ impl<'a> Replay<'a> {
     async fn run(&mut self, action: &Action) -> io::Result<Outcome> {
         match action {
             Action::Start => self.start().map(|()| Outcome::default()),
-            Action::Spawn(line) => self.spawn("sh", &["-c", line]).map(|()| Outcome::default()),
+            Action::Spawn(line) => {
+                self.spawn(self.nodes.len() + 1, "sh", &["-c", line]).map(|()| Outcome::default())
+            }
             Action::Kill => self.kill().map(|()| Outcome::default()),
             Action::Shell(line) => self.shell(line).await,
             Action::Get { addresses, path, token, basic } => {
@@ -331,23 +354,24 @@ impl<'a> Replay<'a> {
     }
 
     fn start(&mut self) -> io::Result<()> {
-        for node in 1..=self.recording.addresses.len() {
-            let id = node.to_string();
-            self.spawn("quorate", &["node", "--id", &id, "--config", "cluster.toml", "--data", "data"])?;
-        }
-        Ok(())
+        (1..=self.recording.addresses.len()).try_for_each(|node| self.start_node(node))
     }
 
-    /// Starts the process of the next node.
-    fn spawn(&mut self, program: &str, args: &[&str]) -> io::Result<()> {
-        let log = self.dir.path().join(format!("n{}.log", self.nodes.len() + 1));
+    pub fn start_node(&mut self, node: usize) -> io::Result<()> {
+        let args = ["node", "--id", &node.to_string(), "--config", "cluster.toml", "--data", "data"];
+        self.spawn(node, "quorate", &args)
+    }
+
+    /// Starts the process of a node.
+    fn spawn(&mut self, node: usize, program: &str, args: &[&str]) -> io::Result<()> {
+        let log = self.dir.path().join(format!("n{node}.log"));
         let log = File::options().create(true).append(true).open(log)?;
         let node = self.command(program).args(args).stdout(Stdio::null()).stderr(log).spawn()?;
         self.nodes.push(node);
         Ok(())
     }
 
-    fn kill(&mut self) -> io::Result<()> {
+    pub fn kill(&mut self) -> io::Result<()> {
         self.nodes.iter_mut().try_for_each(Child::kill)?;
         self.nodes.drain(..).try_for_each(|mut node| node.wait().map(drop))
     }
@@ -503,7 +527,7 @@ impl<'a> Replay<'a> {
         unreachable!("a cluster has nodes")
     }
 
-    fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         let log = |node| {
             let text = fs::read_to_string(self.dir.path().join(format!("n{node}.log"))).unwrap_or_default();
             format!("--- n{node}\n{}\n", tail(&text, 10))

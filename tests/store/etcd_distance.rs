@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::internal::logic::features::{HEALING, Level, NEWEST};
 use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
 use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
@@ -22,10 +21,9 @@ struct Rig {
 
 impl Rig {
     /// The nodes other than the follower are `others_apart`.
-    async fn start_with(nodes: u64, level: Level, others_apart: Duration) -> Rig {
+    async fn start_with(nodes: u64, others_apart: Duration) -> Rig {
         let mut options = ClusterOptions::new(1, nodes);
         open_port(&mut options.config);
-        options.config.internal.level = level;
         let cluster = Cluster::start(options);
         cluster.run_for(5 * SECOND).await;
         let leader = cluster.wait_for_leader(10 * SECOND).await.expect("a leader");
@@ -51,7 +49,7 @@ impl Rig {
 
     /// The leader commits a write before a message of the follower reaches it.
     async fn start() -> Rig {
-        Rig::start_with(3, NEWEST, Duration::ZERO).await
+        Rig::start_with(3, Duration::ZERO).await
     }
 
     /// Returns the revision.
@@ -78,15 +76,15 @@ fn round_trips_since(began: Instant) -> u32 {
 }
 
 #[test]
-fn a_read_takes_one_round_trip_only_if_two_nodes_of_this_version_are_a_majority() {
-    for (nodes, level, round_trips) in [(3, NEWEST, 1), (2, NEWEST, 1), (4, NEWEST, 2), (3, HEALING, 2)] {
+fn a_read_takes_one_round_trip_only_if_two_nodes_are_a_majority() {
+    for (nodes, round_trips) in [(3, 1), (2, 1), (4, 2)] {
         simulate(async || {
-            let rig = Rig::start_with(nodes, level, ROUND_TRIP).await;
+            let rig = Rig::start_with(nodes, ROUND_TRIP).await;
             for _ in 0..10 {
                 let written = rig.put().await;
                 let began = Instant::now();
                 assert_eq!(rig.get().await, written);
-                assert_eq!(round_trips_since(began), round_trips, "{nodes} nodes at level {level}");
+                assert_eq!(round_trips_since(began), round_trips, "{nodes} nodes");
             }
         });
     }

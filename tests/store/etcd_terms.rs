@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::internal::logic::features::{Level, NEWEST, TERM_NUMBERS};
 use quorate::internal::sim::etcd::{EtcdClient, address, open_port};
 use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::NodeId;
@@ -19,10 +18,9 @@ struct Rig {
 }
 
 impl Rig {
-    fn start(seed: u64, level: Level) -> Rig {
+    fn start(seed: u64) -> Rig {
         let mut options = ClusterOptions::new(seed, 3);
         open_port(&mut options.config);
-        options.config.internal.level = level;
         options.config.storage.snapshot_after_log_bytes = 1 << 10;
         let cluster = Cluster::start(options);
         for node in cluster.nodes() {
@@ -85,7 +83,7 @@ impl Rig {
 fn the_term_does_not_fall_after_a_restore() {
     for seed in seeds::draw(3) {
         simulate(async || {
-            let mut rig = Rig::start(seed, NEWEST);
+            let mut rig = Rig::start(seed);
             let cluster = rig.cluster.clone();
             rig.check("start").await;
             rig.crash_all();
@@ -109,7 +107,7 @@ fn the_term_does_not_fall_after_a_restore() {
 fn the_term_rises_with_each_leader_whatever_the_clocks_say() {
     for seed in seeds::draw(3) {
         simulate(async || {
-            let mut rig = Rig::start(seed, NEWEST);
+            let mut rig = Rig::start(seed);
             let cluster = rig.cluster.clone();
             rig.check("start").await;
             for _ in 0..8 {
@@ -131,23 +129,4 @@ fn the_term_rises_with_each_leader_whatever_the_clocks_say() {
             assert_eq!(cluster.watch().violations(), [], "seed {seed}");
         });
     }
-}
-
-#[test]
-fn members_agree_on_a_term_that_does_not_fall_during_an_upgrade() {
-    simulate(async || {
-        let mut rig = Rig::start(1, TERM_NUMBERS - 1);
-        let cluster = rig.cluster.clone();
-        rig.check("start").await;
-        // This makes Raft's term jump.
-        rig.crash_all();
-        rig.start_all().await;
-        rig.check("restart").await;
-        for node in cluster.nodes() {
-            cluster.stop(node).await;
-            cluster.start_node_with(node, &|config| config.internal.level = NEWEST);
-            rig.check("upgrade").await;
-        }
-        assert!(u128::from(rig.highest) > (57 * YEAR).as_millis(), "{}", rig.highest);
-    });
 }

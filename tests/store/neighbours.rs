@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate::Client;
 use quorate::client::WatchOptions;
+use quorate::internal::logic::access::AccountChange;
 use quorate::internal::logic::access::{Access, Token, User};
 use quorate::internal::logic::cluster::ClusterChange;
 use quorate::internal::sim::etcd::open_port;
@@ -60,7 +61,7 @@ impl World {
                 let user = User { token: token_of(name).digest(), access };
                 root.change_cluster(ClusterChange::AddUser { name: name.to_owned(), user }).await.unwrap();
             }
-            root.turn_logins_on().await.unwrap();
+            root.change_accounts(AccountChange::Enable).await.unwrap();
         }
         World { cluster, has_users, root }
     }

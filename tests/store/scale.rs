@@ -11,10 +11,13 @@ use actix_supervision::Port;
 use quorate::internal::actors::common::caller::Incoming;
 use quorate::internal::actors::mapreduce::journal::pieces;
 use quorate::internal::actors::mapreduce::shuffle_server::MAX_WAITING;
+use quorate::internal::logic::features::NEWEST;
 use quorate::internal::logic::mapreduce::coordinator::JobState;
 use quorate::internal::logic::mapreduce::counters::{self, Counters};
 use quorate::internal::logic::mapreduce::record::{JobEvent, JobId, TaskResult, WorkerId, WorkerIncarnation};
-use quorate::internal::logic::mapreduce::report::{Ending, Progress, Report, Work, WorkerOutputs};
+use quorate::internal::logic::mapreduce::report::{
+    Ending, Progress, Report, Work, WorkerOutputs, WorkerReport,
+};
 use quorate::internal::logic::mapreduce::shuffle::{Fetch, Shuffle, ShuffleLimits, Step, What};
 use quorate::internal::logic::mapreduce::split::{
     Compression, FileVersion, InputFile, cut, reducers, split_bytes,
@@ -138,7 +141,9 @@ impl World {
         let mut crash_at = crash.map(|(_, from, _)| self.started + *from);
         loop {
             let reported: Vec<Work> = worker.ended.borrow().keys().copied().collect();
-            let report = MapReduceRequest::Report(Box::new(self.report(at)));
+            let report = MapReduceRequest::Report(Box::new(
+                WorkerReport { state: self.report(at), level: NEWEST }.encode(),
+            ));
             let crashes = async {
                 match crash_at {
                     Some(crash) => sleep_until(crash).await,

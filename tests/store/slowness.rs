@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
-use quorate::internal::logic::features::HEALING;
 use quorate::internal::logic::kv::op::Range;
 use quorate::internal::sim::cluster::address;
 use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
@@ -95,16 +94,6 @@ fn a_client_goes_directly_again_when_it_can() {
         confine(&cluster, relay, false);
         cluster.run_for(3 * SECOND).await;
         assert!(put().await < detour);
-    });
-}
-
-#[test]
-fn with_older_nodes_the_error_names_the_address_that_cannot_be_reached() {
-    simulate(async || {
-        let (cluster, leader, follower) = start(|config| config.internal.level = HEALING).await;
-        let error =
-            client_behind(&cluster, follower).await.get("key").await.expect_err("no node relays").to_string();
-        assert!(error.contains(&format!("{leader} cannot be reached at {}", address(leader))), "{error}");
     });
 }
 

@@ -9,7 +9,6 @@ use quorate::client::{
     Command, Compare, Consistency, Lifetime, Op, OpResult, Range, Select, Settlement, Sharding, Target, Txn,
 };
 use quorate::internal::logic::cluster::ClusterChange;
-use quorate::internal::logic::features::{Level, NEWEST, RIGHTS};
 use quorate::internal::logic::kv::TxnStatus;
 use quorate::internal::sim::{Cluster, ClusterOptions, simulate};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
@@ -62,12 +61,7 @@ async fn connect(cluster: &Cluster, host: &str) -> Client {
 
 /// Starts a cluster whose messages are slow enough to fail between any two steps.
 async fn start() -> (Cluster, Client) {
-    start_at(NEWEST).await
-}
-
-async fn start_at(level: Level) -> (Cluster, Client) {
     let mut options = ClusterOptions::new(1, 9);
-    options.config.internal.level = level;
     options.config.cluster.shards = SHARDS;
     options.groups = (0..9).map(|at| GroupId(1 + at / 3)).collect();
     let cluster = Cluster::start(options);
@@ -431,24 +425,6 @@ fn steps_are_relayed_around_a_cut_link() {
             assert_eq!(cluster.watch().violations(), []);
         });
     }
-}
-
-#[test]
-fn an_error_names_a_leader_that_cannot_be_reached() {
-    simulate(async || {
-        // Below level 10, no node relays.
-        let (cluster, client) = start_at(RIGHTS).await;
-        // The leaders move to their preferred nodes first.
-        cluster.run_for(20 * SECOND).await;
-        let [from, to] = [HOME, OTHER].map(|shard| cluster.leader_of(shard).expect("there is a leader"));
-        cluster.reject(from, to, true);
-        let failed = client.with_deadline(8 * SECOND).batch(increments(&[HOME, OTHER])).await;
-        let text = failed.expect_err("the link is cut").to_string();
-        assert!(
-            text.contains(&format!("leader {to} cannot be reached")) && !text.contains("majority"),
-            "{text}"
-        );
-    });
 }
 
 #[test]

@@ -21,8 +21,6 @@ const PREFIX: &str = "quorate-hadoop";
 pub enum JobLocation {
     ThisMachine,
     Cluster,
-    /// A cluster below feature level 7, whose workers cannot unpack archives.
-    OldCluster,
 }
 
 /// The directory, which is removed when this is dropped.
@@ -105,15 +103,8 @@ impl Stage {
         place: JobLocation,
     ) -> Result<(), Error> {
         let shown = source.display().to_string();
-        let unpack = |to: Option<&Path>| archive::unpack(&shown, source, archive.is_zip, to, &|| Ok(()));
         // Checks the whole archive before anything is written or shipped.
-        unpack(None).map_err(Error::path)?;
-        if place == JobLocation::OldCluster {
-            let target = self.directory.path().join(&archive.name);
-            unpack(Some(&target)).map_err(Error::path)?;
-            self.files.push(utf8(&target)?);
-            return Ok(());
-        }
+        archive::unpack(&shown, source, archive.is_zip, None, &|| Ok(())).map_err(Error::path)?;
         let size = |path: &Path| path.metadata().map_or(0, |found| found.len());
         let shipped: u64 =
             JobFiles::find(&self.files).map_err(Error::path)?.files.iter().map(|(_, path)| size(path)).sum();

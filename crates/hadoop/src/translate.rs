@@ -6,7 +6,6 @@ use quorate_mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY}
 use quorate_mapreduce::logic::job::{Function, Job, Limits, Role};
 use quorate_mapreduce::logic::key_fields::KeyField;
 use quorate_mapreduce::logic::naming::Codec;
-use quorate_mapreduce::logic::options::JobOptions;
 use quorate_mapreduce::logic::order::KeyOrder;
 use quorate_mapreduce::logic::streaming::{Cut, Hash, RecordKey, Streaming};
 
@@ -101,7 +100,8 @@ pub fn translate(
     translator.environment(&file_system);
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
-    job.add_options(JobOptions { streaming: Some(rules), isolated: true, ..JobOptions::default() });
+    job.options.streaming = Some(rules);
+    job.options.isolated = true;
     job.end_lines_at_cr();
     job.check().map_err(Error::invalid)?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
@@ -171,7 +171,8 @@ fn set_delimiter(job: &mut Job, properties: &mut Properties) {
     // Whether two occurrences of a delimiter such as an empty line overlap can only be told from the start of a file.
     let bytes = delimiter.as_bytes();
     let whole_files = (1..bytes.len()).any(|length| bytes.ends_with(&bytes[..length]));
-    job.add_options(JobOptions { record_delimiter: Some(delimiter), whole_files, ..JobOptions::default() });
+    job.options.record_delimiter = Some(delimiter);
+    job.options.whole_files |= whole_files;
 }
 
 struct Translator<'a> {
@@ -191,7 +192,7 @@ impl Translator<'_> {
             "TextInputFormat" => set_delimiter(job, properties),
             "CombineTextInputFormat" => {
                 set_delimiter(job, properties);
-                job.add_options(JobOptions { combines_files: true, ..JobOptions::default() });
+                job.options.combines_files = true;
                 let most = properties.number("mapreduce.input.fileinputformat.split.maxsize")?;
                 job.limits.split_bytes = Some(most.filter(|most| *most > 0).unwrap_or(u64::MAX));
             }

@@ -13,7 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
-use super::kv::limits::{MAX_STORE_BYTES, caps};
+use super::kv::limits::MAX_STORE_BYTES;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -390,25 +390,7 @@ pub struct Capacity {
     pub max_leases: u64,
 }
 
-impl Capacity {
-    /// Estimates the capacity of a node of an earlier release, which reports only the current limit of a store.
-    /// `shards` is the number of shards in the cluster.
-    pub fn estimate(limit: StoreLimit, stored: Stored, shards: u32) -> Capacity {
-        let growing = u64::from(shards).min(GROWING_SHARDS);
-        let free = limit.bytes.saturating_sub(stored.shard).saturating_mul(growing);
-        let (total, max_store_bytes) = match limit.by {
-            Bound::Configuration => (u64::MAX, limit.bytes),
-            Bound::Disk | Bound::Memory => (stored.node.saturating_add(free), u64::MAX),
-        };
-        Capacity {
-            total: StoreLimit::new(total, limit.by),
-            max_store_bytes,
-            max_key_bytes: caps::KEY_BYTES,
-            max_value_bytes: caps::VALUE_BYTES,
-            max_leases: caps::LEASES,
-        }
-    }
-}
+impl Capacity {}
 
 /// Returns by how much a restore may exceed a limit of this size. The writes that are in flight to several stores
 /// overshoot their common limit, and the backup of such a cluster must fit onto the same nodes.

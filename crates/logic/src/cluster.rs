@@ -31,7 +31,7 @@ pub use self::vacancies::Vacancies;
 #[doc(hidden)]
 pub use self::zones::{ZoneRisk, Zones, check_zone};
 use super::access::{MAX_NAME_BYTES, User, Users};
-use super::features::{ACCOUNTS, Level, USERS};
+use super::features::Level;
 use super::ids::{GroupId, NodeId, ShardId};
 use super::is_default;
 use super::raft::membership::Placement;
@@ -197,8 +197,7 @@ pub enum ClusterChange {
     },
     /// Adds a user.
     AddUser {
-        /// The name: 1 to 512 bytes without spaces or control characters. Below feature level 7: 1 to 64 letters,
-        /// digits, dots, dashes and underscores.
+        /// The name: 1 to 512 bytes without spaces or control characters.
         name: String,
         /// The hash of the token, and the permissions.
         user: User,
@@ -771,23 +770,13 @@ impl ClusterMap {
     }
 
     fn add_user(&mut self, name: &str, user: &User) -> Result<(), CatalogError> {
-        if self.level < USERS {
-            return Err(invalid("some nodes run a version that does not support users; upgrade them first"));
-        }
-        let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if self.level >= ACCOUNTS {
-            if name.is_empty()
-                || name.len() > MAX_NAME_BYTES
-                || name.contains(|c: char| c.is_control() || c.is_whitespace())
-            {
-                return Err(invalid(format!(
-                    "a user name has 1 to {MAX_NAME_BYTES} bytes, without spaces or control characters"
-                )));
-            }
-        } else if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-            return Err(invalid(
-                "a user name consists of 1 to 64 letters, digits, dots, dashes and underscores",
-            ));
+        if name.is_empty()
+            || name.len() > MAX_NAME_BYTES
+            || name.contains(|c: char| c.is_control() || c.is_whitespace())
+        {
+            return Err(invalid(format!(
+                "a user name has 1 to {MAX_NAME_BYTES} bytes, without spaces or control characters"
+            )));
         }
         if user.access.etcd_rules || !user.access.readable.is_empty() || !user.access.writable.is_empty() {
             return Err(invalid("a user gets ranges of keys only through roles; see `quorate role`"));

@@ -47,7 +47,7 @@ struct Summaries {
 /// because it may restart before its history diverges, and never meet that node again.
 pub type NewerMembers = BTreeMap<ShardId, (NodeId, LogSummary)>;
 
-/// The logs of the cluster, as one node knows them. Peers with an older program are missing, because they tell nothing.
+/// The logs of the cluster, as one node knows them.
 #[derive(Debug)]
 pub struct KnownLogs {
     me: NodeId,
@@ -86,13 +86,9 @@ impl KnownLogs {
         KnownLogs { me, nodes: BTreeMap::from([(me, Summaries::default())]), newer_members }
     }
 
-    /// Notes a new connection from a peer. If the peer `sends_summaries`, its messages count only after them.
-    pub fn connect(&mut self, node: NodeId, sends_summaries: bool) {
-        if node == self.me {
-            return;
-        }
-        self.nodes.remove(&node);
-        if sends_summaries {
+    /// Notes a new connection from a peer, whose messages count only after its summaries.
+    pub fn connect(&mut self, node: NodeId) {
+        if node != self.me {
             self.nodes.insert(node, Summaries::default());
         }
     }

@@ -29,8 +29,6 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// How long a round delays the next one, per round in flight. The growing delay keeps the number of rounds small while
 /// the shard has no leader.
 const DELAY_PER_ROUND: Duration = Duration::from_millis(2);
-/// How long the renewer sends one command per lease after the cluster has refused a `RenewMany`.
-const SINGLY_FOR: Duration = Duration::from_secs(1);
 /// The number of commands of a round that are in flight together.
 const WINDOW: usize = 512;
 /// Messages to handle before the thread's other tasks run.
@@ -62,19 +60,12 @@ pub(crate) struct Renewer {
     queues: BTreeMap<QueueId, Queue>,
     rounds: u64,
     in_flight: u32,
-    singly_until: Option<Instant>,
     fair: Fair,
 }
 
 impl Renewer {
     pub(crate) fn new() -> Renewer {
-        Renewer {
-            queues: BTreeMap::new(),
-            rounds: 0,
-            in_flight: 0,
-            singly_until: None,
-            fair: Fair::every(MESSAGES_PER_TURN),
-        }
+        Renewer { queues: BTreeMap::new(), rounds: 0, in_flight: 0, fair: Fair::every(MESSAGES_PER_TURN) }
     }
 
     /// Starts the next round of a queue, unless the queue still waits for a round. `overdue` is the number of a round
@@ -92,8 +83,7 @@ impl Renewer {
         self.rounds += 1;
         let number = Some(self.rounds);
         queue.behind = number;
-        let is_joint = self.singly_until.is_none_or(|until| until <= Instant::now());
-        let (round, waiters) = Round::take(&mut queue.waiting, is_joint);
+        let (round, waiters) = Round::take(&mut queue.waiting);
         let delayed = id.clone();
         self.in_flight += 1;
         let delay = PATIENCE.min(DELAY_PER_ROUND * self.in_flight);
@@ -102,7 +92,7 @@ impl Renewer {
             ctx.cancel_future(timer);
             renewer.in_flight -= 1;
             if let Some((waiters, error)) = failed {
-                renewer.retry_or_fail(&id, waiters, &error, is_joint);
+                renewer.retry_or_fail(&id, waiters, &error);
             }
             renewer.start_round(id, number, ctx);
             renewer.check_invariants();
@@ -115,18 +105,13 @@ impl Renewer {
     }
 
     /// Queues the callers of a failed round again, or answers them with its error.
-    fn retry_or_fail(&mut self, id: &QueueId, waiters: Vec<Waiter>, error: &ClerkError, was_joint: bool) {
+    fn retry_or_fail(&mut self, id: &QueueId, waiters: Vec<Waiter>, error: &ClerkError) {
         let now = Instant::now();
-        // If the feature level was not the cause, the single renewals fail in the same way.
-        let is_too_new = was_joint && matches!(error, ClerkError::Invalid(_));
-        if is_too_new {
-            self.singly_until = Some(now + SINGLY_FOR);
-        }
-        let can_retry = is_too_new || matches!(error, ClerkError::Maybe | ClerkError::Timeout { .. });
+        let can_retry = matches!(error, ClerkError::Maybe | ClerkError::Timeout { .. });
         let queue = self.queues.entry(id.clone()).or_default();
         for waiter in waiters.into_iter().rev() {
             // A round ends at the earliest deadline of its callers.
-            if can_retry && (is_too_new || waiter.deadline.is_none_or(|deadline| now < deadline)) {
+            if can_retry && waiter.deadline.is_none_or(|deadline| now < deadline) {
                 queue.waiting.push_front(waiter);
             } else {
                 let _ = waiter.request.reply.send(Err(error.clone()));
@@ -310,22 +295,6 @@ mod tests {
             let mut again = rig.joint(&[3]).await;
             drop(patient);
             again.reply.closed().await;
-        });
-    }
-
-    #[test]
-    fn an_older_cluster_gets_single_renewals_until_it_is_upgraded() {
-        with_rig(async |mut rig| {
-            let renewed = rig.renew("", 1, 9);
-            let refusal = ClerkError::Invalid("this request needs a higher feature level".to_owned());
-            rig.joint(&[1]).await.reply.send(Err(refusal)).expect("the renewer waits");
-            let single = rig.calls.recv().await.expect("the clerk runs");
-            assert!(matches!(single.action, Action::Write(Command::Renew { .. })));
-            answer(single, OpResult::Lease { lease: lease(1), ttl_ms: 5, window: 0 });
-            assert_eq!(renewed.await.expect("an answer").expect("renewed").renewals, [Renewal::TtlMs(5)]);
-            sleep(SINGLY_FOR).await;
-            let _later = rig.renew("", 1, 9);
-            rig.joint(&[1]).await;
         });
     }
 }

@@ -360,8 +360,6 @@ async fn status(
 
 /// Explains why the cluster uses a lower feature level than this node supports, or that the cluster has already passed
 /// the level that this node is configured to hold.
-///
-/// Releases before 0.7.0 print the cluster's level only in this note, so the Helm chart parses its first words.
 fn level_note(router: &Router) -> Option<String> {
     const SETTING: &str = "QUORATE_HOLD_LEVEL or upgrade.hold_level";
     let level = router.map()?.level;

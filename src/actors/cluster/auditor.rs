@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::actors::common::ticks::every;
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::{Comparison, Finding};
-use crate::logic::features::{FITNESS, HEALING};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
 use crate::messages::client::{Answer, RequestBody, Response};
@@ -56,7 +55,7 @@ impl Auditor {
 
     fn probe(&self, started: Instant) {
         let router = &self.spec.router;
-        if router.level() >= FITNESS {
+        if router.map().is_some() {
             // Count this timer's lateness as part of the round trip. Otherwise two nodes that are throttled in step
             // would seem fast to each other.
             let lateness_us = started.elapsed().as_micros() % PROBE_INTERVAL.as_micros();
@@ -72,10 +71,10 @@ impl Auditor {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let AuditorSpec { router, peers, compare_interval } = &self.spec;
         router.context.trust.review_logs(router.map().as_deref(), &router.catalog());
-        if router.level() < HEALING {
+        if router.map().is_none() {
             return;
         }
-        if let Some(mark) = router.context.trust.watermark(router.level()) {
+        if let Some(mark) = router.context.trust.watermark() {
             for node in router.connected() {
                 router.send_integrity(node, mark.clone());
             }

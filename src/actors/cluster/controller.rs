@@ -34,7 +34,6 @@ use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
     HealError, MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
 };
-use crate::logic::features::{CATALOG, USERS};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::op::{Op, Version};
 use crate::logic::messagepack;
@@ -240,6 +239,12 @@ impl Task {
             AdminRequest::ChangeCluster(ClusterChange::Raise { .. }) => Err(ServerError::Invalid(
                 "the shard controller raises the feature level by itself".to_owned(),
             )),
+            AdminRequest::ChangeCluster(_) | AdminRequest::ChangeCatalog { .. }
+                if !self.router.has_risen() =>
+            {
+                self.check_leads().await?;
+                Err(ServerError::not_risen())
+            }
             AdminRequest::ChangeCluster(change) => {
                 self.check_leads().await?;
                 if matches!(change, ClusterChange::AddUser { .. }) {
@@ -329,7 +334,7 @@ impl Task {
     async fn describe(self, description: Description) {
         let map = self.router.map();
         let node = self.router.me().node;
-        let Some(map) = map.filter(|map| map.level >= CATALOG && map.is_member(node)) else { return };
+        let Some(map) = map.filter(|map| map.is_member(node)) else { return };
         let catalog = self.router.catalog();
         if !catalog.is_awaited && !catalog.has_description(&map, node, &description) {
             let change = CatalogChange::Member(MemberChange::Describe { node, description });
@@ -371,10 +376,9 @@ impl Task {
         }
     }
 
-    /// Creates the first administrator and logs the path of the token. Only the leader does this, and only once all
-    /// nodes support users.
+    /// Creates the first administrator and logs the path of the token. Only the leader does this.
     async fn add_first_user(self, first: Arc<dyn FirstToken>) {
-        if self.router.level() < USERS || self.check_leads().await.is_err() {
+        if self.check_leads().await.is_err() {
             return;
         }
         let token = match first.create() {
@@ -399,9 +403,6 @@ impl Task {
     /// the administrator is created only while there are no users.
     async fn ensure_first_user(&self) -> Result<(), ServerError> {
         let Some(first) = self.first_token.clone() else { return Ok(()) };
-        if self.router.level() < USERS {
-            return Ok(());
-        }
         if self.newest().await?.0.users.is_empty() {
             Task { by: Principal::Node, ..self.clone() }.add_first_user(first).await;
             if self.newest().await?.0.users.is_empty() {
@@ -641,6 +642,9 @@ impl Actor for Controller {
         every(ctx, CHECK_INTERVAL, |controller, ctx| {
             let task = controller.task.clone();
             ctx.spawn(task.clone().raise_level().into_actor(controller));
+            if !task.router.has_risen() {
+                return;
+            }
             ctx.spawn(task.clone().expire_tokens().into_actor(controller));
             ctx.spawn(task.clone().update_address().into_actor(controller));
             if let Some(description) = controller.description.clone() {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
-use crate::logic::features::Level;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, KvError, Op, OpResult, Range, Record, Txn, Version};
 use crate::messages::admin::ARCHIVE_KEYS;
@@ -72,11 +71,6 @@ impl LocalStore {
     /// Creates the client.
     pub fn new(shard: ShardId, router: Arc<Router>) -> Self {
         LocalStore { shard, router }
-    }
-
-    /// Returns the feature level that the cluster uses.
-    pub(crate) fn level(&self) -> Level {
-        self.router.level()
     }
 
     /// Returns the record of a key, or `None` if it does not exist.

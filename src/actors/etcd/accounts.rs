@@ -11,11 +11,8 @@ use crate::logic::etcd::proto::{
     RevokePermissionRequest, RoleGetResponse, RoleRequest, RolesResponse, UserAddRequest, UsersResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::{ACCOUNTS, VISITORS};
 
 const LONG_PASSWORD: Status = Status::fixed(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
-const OLDER_NODE: Status =
-    Status::fixed(Code::FailedPrecondition, "a node has an older version; `quorate status` names it");
 const FIXED_LOGINS: Status = Status::fixed(
     Code::FailedPrecondition,
     "the settings of this node ask for a user: security.certificates or etcd.client_authority",
@@ -38,9 +35,6 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn change_accounts(self, change: AccountChange) -> Result<Done, Status> {
-        if self.gateway.spec.router.level() < ACCOUNTS {
-            return Err(OLDER_NODE);
-        }
         self.change_catalog(CatalogChange::Account(change)).await?;
         // The header must cover the writes that other nodes have acknowledged.
         self.gateway.catch_up().await;
@@ -96,11 +90,7 @@ impl CallContext<'_> {
         let password = if request.password.is_empty() && request.hashed_password.is_empty() {
             PasswordHash::default()
         } else {
-            let router = &self.gateway.spec.router;
-            let old = router.catalog().accounts.password_of(&request.name).cloned();
-            // Below the `VISITORS` level, only a different hash invalidates the user's tokens, so do not reuse the old
-            // one.
-            let old = old.filter(|_| router.level() >= VISITORS);
+            let old = self.gateway.spec.router.catalog().accounts.password_of(&request.name).cloned();
             self.new_hash(request.password, &request.hashed_password, old).await?
         };
         self.change_accounts(AccountChange::SetPassword { user: request.name, password }).await

@@ -14,7 +14,6 @@ use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::VISITORS;
 use crate::logic::kv::op::Op;
 use crate::messages::call::Action;
 use crate::net::server::passwords::LoginError;
@@ -71,9 +70,7 @@ impl Gateway {
     pub(super) fn lasting(&self, principal: Principal) -> Principal {
         let router = &self.spec.router;
         match &principal {
-            Principal::User(login) if router.level() >= VISITORS => {
-                Principal::User(router.rights().lasting(login))
-            }
+            Principal::User(login) => Principal::User(router.rights().lasting(login)),
             _ => principal,
         }
     }

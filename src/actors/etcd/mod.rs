@@ -64,7 +64,6 @@ use crate::logic::etcd::proto::{
     Done, Empty, NameRequest, ResponseHeader, RevokeRoleRequest, RoleRequest, UserRoleRequest,
 };
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision};
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -101,10 +100,6 @@ pub(crate) enum Purpose {
 pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a principal. It may not be running.
     fn get(&self, principal: &Principal, purpose: Purpose) -> Port<InvokeAs>;
-
-    /// Stops the clerks that have been outdated for the duration `after`. The delay lets pending calls get their
-    /// answers, including the call whose change outdated the clerk. Returns whether an outdated clerk is left.
-    fn retire(&self, after: Duration) -> bool;
 }
 
 /// The settings and dependencies of a gateway.
@@ -243,23 +238,16 @@ impl Gateway {
         Action::Read { op, consistency, wait_ms: 0, node }
     }
 
-    /// Whether the cluster exists, this node knows its users, and all nodes have the operations that the gateway uses.
+    /// Whether the cluster exists and serves clients, and this node knows its users.
     fn has_cluster(&self) -> bool {
         let router = &self.spec.router;
-        router.level() >= HISTORY && router.rights_number() > 0 && !router.is_replaying()
+        router.has_risen() && router.rights_number() > 0 && !router.is_replaying()
     }
 
     async fn wait_for_cluster(&self) -> Result<(), Status> {
         let router = &self.spec.router;
         let wait = router.wait_until(|| self.has_cluster().then_some(()));
-        timeout(REQUEST_TIMEOUT, wait).await.map_err(|_| {
-            match router.map().filter(|map| map.level < HISTORY) {
-                None => Status::NO_LEADER,
-                Some(_) => {
-                    Status::fixed(Code::Unavailable, "a node has an older version; `quorate status` names it")
-                }
-            }
-        })
+        timeout(REQUEST_TIMEOUT, wait).await.map_err(|_| Status::NO_LEADER)
     }
 
     async fn serve(&self, call: Call) -> Result<(), Status> {

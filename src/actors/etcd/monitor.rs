@@ -16,9 +16,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::Gateway;
 use super::contact::{Contact, TICK};
 use super::source::Source;
-use super::{Gateway, REQUEST_TIMEOUT};
 use crate::actors::common::ticks::every;
 use crate::logic::kv::op::Revision;
 use crate::logic::requests::batching::should_send_batch;
@@ -120,8 +120,6 @@ pub(crate) struct Monitor {
     asking: Vec<oneshot::Sender<Revision>>,
     /// The number of callers whose read is in progress.
     reading: usize,
-    /// Whether a timer will stop the outdated clerks.
-    is_retiring: bool,
 }
 
 /// Drives the `detached` futures. If they were spawned on the actor, actix would poll all of them whenever one wakes.
@@ -152,7 +150,6 @@ impl Monitor {
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
             reading: 0,
-            is_retiring: false,
         }
     }
 
@@ -269,25 +266,13 @@ impl Monitor {
         }
     }
 
-    fn retire_clerks(&mut self, ctx: &mut Context<Self>) {
-        if self.gateway.spec.clerks.retire(REQUEST_TIMEOUT) && !self.is_retiring {
-            self.is_retiring = true;
-            ctx.run_later(REQUEST_TIMEOUT, |monitor, ctx| {
-                monitor.is_retiring = false;
-                monitor.retire_clerks(ctx);
-            });
-        }
-    }
-
-    /// Wakes the open calls and retires outdated clerks. Repeats this whenever the users, the feature level or the mode
-    /// of the store change.
+    /// Wakes the open calls whenever the users, the feature level or the mode of the store change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
         let level = gateway.spec.router.level();
         let mode = gateway.spec.router.context.modes.store_mode(gateway.spec.keys.shard);
         gateway.monitored.changed.notify_waiters();
-        self.retire_clerks(ctx);
         self.read_term_number(ctx);
         let change = async move {
             let router = &gateway.spec.router;

@@ -105,7 +105,7 @@ impl CallContext<'_> {
             && timeout(OWN_REPLICA_PATIENCE, self.gateway.reaches(revision)).await == Ok(true);
         nodes.insert(if is_current { 0 } else { nodes.len() }, me);
         for node in nodes {
-            let saver = ShardSaver::new(Some(map.shards), self.keys.all(), revision);
+            let saver = ShardSaver::new(map.shards, self.keys.all(), revision);
             started = self.measure(node, saver).await;
             if started.is_ok() {
                 break;

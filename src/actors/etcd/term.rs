@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
-use crate::logic::features::TERM_NUMBERS;
 use crate::logic::ids::Term;
 use crate::logic::kv::op::LoadStatus;
 use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
@@ -59,8 +58,7 @@ impl Gateway {
         self.term.number.load(Ordering::SeqCst)
     }
 
-    /// Records a term that had begun when the store was at `revision`. Below the `TERM_NUMBERS` feature level, terms
-    /// have no numbers, and members of all versions report Raft's term.
+    /// Records a term that had begun when the store was at `revision`.
     pub(super) fn note_term(&self, term: u64, revision: Revision) {
         if term > self.reported_term() {
             self.term.since.fetch_max(revision, Ordering::SeqCst);
@@ -83,8 +81,7 @@ impl Gateway {
     }
 
     pub(super) fn lacks_term_number(&self) -> bool {
-        self.term.settled.load(Ordering::Acquire) < self.wanted_term()
-            && self.spec.router.level() >= TERM_NUMBERS
+        self.term.settled.load(Ordering::Acquire) < self.wanted_term() && self.spec.router.has_risen()
     }
 
     /// Waits for [`read_term_number`](Self::read_term_number), so that no answer of a leader has an earlier term.

@@ -79,7 +79,7 @@ impl FileCache {
         directory: &Path,
         control: &Control,
     ) -> Result<Directories, TaskFailure> {
-        let options = setup.job.options().map_err(TaskFailure::permanent)?;
+        let options = &setup.job.options;
         if !setup.job.runs_commands() || options.worker_directory {
             return Ok(Directories::Current);
         }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::common::store::{JOURNAL_PREFIX, LocalStore, StoreError};
-use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Version};
 use crate::logic::mapreduce::job::{MAX_REDUCERS, Plan};
@@ -155,11 +154,6 @@ impl Journal {
     /// Returns the fencing token, which is higher than that of every earlier coordinator.
     pub fn token(&self) -> u64 {
         self.token
-    }
-
-    /// Returns the feature level that the cluster uses.
-    pub(super) fn level(&self) -> Level {
-        self.store.level()
     }
 
     /// Returns all jobs, and the highest of their numbers. Removes jobs that were only partly created or deleted

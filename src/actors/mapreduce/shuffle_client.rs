@@ -147,8 +147,7 @@ pub(crate) async fn open(
     let relayed = Hello { address: address.to_owned(), ..hello.clone() };
     let through = async |relay: &String| {
         let (connection, welcome) = dial(&*spec.transport, relay, &relayed, None, &spec.net).await.ok()?;
-        // Check who has answered: a node of an earlier release does not relay, and no node relays to a worker outside a
-        // node.
+        // Check who has answered: no node relays to a worker outside a node.
         welcome.nodes.contains(&(welcome.node, address.to_owned())).then_some(connection)
     };
     let attempts: FuturesUnordered<_> = relays.iter().map(through).collect();

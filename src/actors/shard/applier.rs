@@ -23,7 +23,6 @@ use tokio::time::timeout;
 use super::observer::Observation;
 use super::replica::Replica;
 use crate::actors::common::background::SharedJob;
-use crate::logic::features::LINEAGES;
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::{LogCommand, Op, OpResult, Outcome, Reply};
 use crate::logic::kv::{Machine, PREFETCH_KEYS};
@@ -346,10 +345,7 @@ impl Applier {
 
     /// Takes a copy-on-write copy of the store, which is cheap, and writes it on another thread.
     fn take_snapshot(&self, generation: u64) {
-        let mut frozen = self.state.machine.freeze();
-        if self.replica.router.level() >= LINEAGES {
-            frozen = frozen.with_lineage(self.lineage.clone());
-        }
+        let frozen = self.state.machine.freeze().with_lineage(self.lineage.clone());
         let meta = SnapshotMeta {
             shard: self.replica.shard,
             last: self.state.last,
@@ -470,7 +466,7 @@ mod tests {
     use actix_supervision::ActorSlot;
 
     use super::*;
-    use crate::logic::features::PROGRESS;
+    use crate::logic::features::NEWEST;
     use crate::logic::ids::ShardId;
     use crate::logic::kv::op::{Command, LogCommand, Range, Txn};
     use crate::logic::kv::two_phase::{Attempt, Step, TxnId};
@@ -570,7 +566,7 @@ mod tests {
             let (mut applier, others) = rig();
             let (sender, reported) = std::sync::mpsc::channel();
             applier.replica.stop_node = Arc::new(move |reason| drop(sender.send(reason)));
-            let me = Identity { level: PROGRESS, ..applier.replica.router.me().clone() };
+            let me = Identity { level: NEWEST, ..applier.replica.router.me().clone() };
             applier.replica.router = Router::new(me, []);
             let applier = applier.start();
             let id = TxnId { home: ShardId(2), number: 1 };
@@ -579,7 +575,7 @@ mod tests {
             let attempt = Attempt { age: 1, id };
             let prepare = Step::Prepare { attempt, part, user: String::new(), is_first: false, lapse_ms: 0 };
             let finish = Step::Finish { id, branch: Some(true).into(), over_below: 1, label: None };
-            let use_level = Command::UseLevel { level: PROGRESS, closed: false };
+            let use_level = Command::UseLevel { level: NEWEST, closed: false };
             let prepared = vec![entry(1, use_level), entry(2, Command::Step(Box::new(prepare)))];
             let finished = vec![entry(3, Command::Step(Box::new(finish))), put(4)];
             for entries in [prepared, finished, vec![put(5)]] {

@@ -59,7 +59,7 @@ use crate::messages::shard::{
 };
 use crate::net::LogLimiter;
 use crate::net::server::admission;
-use crate::net::server::router::Ask;
+use crate::net::server::router::{Ask, Responder};
 pub(crate) use batches::BatchGroup;
 use checking::Checking;
 use coordinating::Coordinating;
@@ -243,9 +243,17 @@ impl KvServer {
 
     fn handle_request(&mut self, Ask { request, reply }: Ask) {
         let Request { id, shard, body } = request;
+        let is_of_client = matches!(reply, Responder::Remote { .. });
         let caller = |kind| Caller::new(reply, id, kind);
         if shard != self.replica.shard {
             return caller(Kind::Read).answer(Err(ServerError::NoSuchShard));
+        }
+        // Only the actors of this node, among them the shard controller, pass before the rise.
+        if is_of_client
+            && matches!(body, RequestBody::Write { .. } | RequestBody::Read { .. })
+            && !self.has_risen()
+        {
+            return caller(Kind::Read).answer(Err(ServerError::not_risen()));
         }
         match self.prefer_read(body) {
             RequestBody::Write { stamp, command } => {
@@ -631,7 +639,6 @@ mod tests {
     use crate::logic::kv::two_phase::{Decision, Step};
     use crate::messages::client::{Answer, Response};
     use crate::messages::shard::PeerMessage;
-    use crate::net::server::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     /// Stands in for the other actors of the replica, and records what they receive.

@@ -65,8 +65,13 @@ impl Replica {
         use crate::net::handshake::Identity;
         use crate::storage::{LogOptions, LogWriter, SimDisk};
 
-        let me =
-            Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: shard.0, level: 1 };
+        let me = Identity {
+            cluster: "test".to_owned(),
+            node: NodeId(1),
+            store: 1,
+            shards: shard.0,
+            level: crate::logic::features::NEWEST,
+        };
         let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::new(me.node) };
         let log = LogWriter::start(Arc::new(SimDisk::new(1)), options, Box::new(|_| {}));
         let (_, wal, _) = log.expect("an empty disk");

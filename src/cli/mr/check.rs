@@ -19,7 +19,6 @@ use crate::cli::output::{print, unwritable};
 use crate::cli::text::{Keep, counted, printable};
 use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::job::Job;
-use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::{self, Failure};
 
@@ -95,8 +94,8 @@ pub(super) fn run(
     let temporary = PrintedOutput::create(scratch)?;
     let directory = &temporary.path;
     job.output.directory.clone_from(directory);
-    job.add_options(JobOptions { whole_files: true, ..JobOptions::default() });
-    let reads_files = job.options().map_err(Failure::usage)?.whole_bytes && !python.reads_csv();
+    job.options.whole_files = true;
+    let reads_files = job.options.whole_bytes && !python.reads_csv();
     let (inputs, skipped) =
         sample::choose(&job, reads_files).map_err(|error| Failure::new(exit::REFUSED, error))?;
     problems::warn("skipped input files", &skipped);

@@ -20,7 +20,7 @@ pub(super) fn check_commands(job: &Job, dashes: &str) -> Result<(), Failure> {
         (Role::Combiner, job.combiner.as_ref()),
         (Role::Reducer, Some(&job.reducer)),
     ];
-    let archives = job.options().map_err(Failure::usage)?.archives;
+    let archives = &job.options.archives;
     let is_in_archive = |word: &String| {
         let first = Path::new(word).iter().find(|part| *part != ".");
         archives.iter().any(|archive| first.is_some_and(|first| first == archive.name.as_str()))

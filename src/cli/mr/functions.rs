@@ -15,7 +15,6 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use super::executable::Executable;
 use super::python::PythonArgs;
 use crate::logic::mapreduce::job::{Function, Job};
-use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::builtin::APPLICATIONS;
 use crate::node::exit::Failure;
 
@@ -66,7 +65,7 @@ impl Functions<'_> {
         if is_shipped && !job.files.iter().any(|file| file == path) {
             job.files.push(path.to_owned());
         }
-        job.add_options(JobOptions { framed_input: true, ..JobOptions::default() });
+        job.options.framed_input = true;
         let program = match self {
             Self::Python(_) => return python.apply(path.as_ref(), name, job),
             Self::Rust(_) if is_shipped => format!("./{}", quote(name)),

@@ -7,7 +7,6 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use crate::cli::text::{parse_duration, parse_size};
 use crate::logic::mapreduce::job::{Form, Job};
 use crate::logic::mapreduce::naming::Codec;
-use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::order::KeyOrder;
 
 /// Options for the tasks of a job and their limits.
@@ -82,7 +81,8 @@ impl WorkArgs {
         job.exclude.clone_from(&self.exclude);
         job.allow_damaged = self.allow_damaged;
         let &Self { compress_output: codec, strict_input, .. } = self;
-        job.add_options(JobOptions { codec, strict_input, ..JobOptions::default() });
+        job.options.codec = codec;
+        job.options.strict_input = strict_input;
         job.limits.split_bytes = self.split;
         job.limits.lines_per_task = self.lines_per_task;
         if self.whole_files {

@@ -10,7 +10,7 @@ use super::functions::{Task, command, quote};
 use crate::cli::output::warn;
 use crate::logic::mapreduce::csv_split::CsvSplit;
 use crate::logic::mapreduce::job::Job;
-use crate::logic::mapreduce::options::{JobOptions, KEY_VARIANT};
+use crate::logic::mapreduce::options::KEY_VARIANT;
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::logic::mapreduce::partition::Partitioning;
 use crate::mapreduce::python::{CHECK, RUNNER, START, add_neighbours, maps_files};
@@ -145,7 +145,7 @@ impl PythonArgs {
     /// descriptors that must stay open while it runs.
     pub(super) fn apply(&self, path: &Path, name: &str, job: &mut Job) -> Result<Vec<OwnedFd>, Failure> {
         let format = self.format.unwrap_or(if maps_files(path) { Format::File } else { Format::Lines });
-        let options = job.options().map_err(Failure::usage)?;
+        let options = job.options.clone();
         let whole_bytes = matches!(format, Format::Csv | Format::File);
         let mistakes = [
             (format != Format::Csv && self.delimiter.is_some(), "--delimiter needs --format csv"),
@@ -185,13 +185,10 @@ impl PythonArgs {
             is_lenient: self.quoting == Some(Quoting::Lenient) || max_bad_records.is_some(),
             ..CsvSplit::default()
         });
-        job.add_options(JobOptions {
-            whole_bytes,
-            whole_files: whole_bytes,
-            csv_split,
-            max_bad_records,
-            ..JobOptions::default()
-        });
+        job.options.whole_bytes = whole_bytes;
+        job.options.whole_files |= whole_bytes;
+        job.options.csv_split = csv_split;
+        job.options.max_bad_records = max_bad_records;
         let named_files = job.files.len();
         add_neighbours(path, &mut job.files);
         let neighbours: Vec<_> =

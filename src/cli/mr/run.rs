@@ -345,7 +345,8 @@ impl Args {
             }
         };
         job.output.shared = (self.shared_output || is_url(&self.output)).then(|| fastrand::u64(..));
-        job.add_options(self.reading.options());
+        let JobOptions { header, cr_ends_lines, encoding, .. } = self.reading.options();
+        job.options = JobOptions { header, cr_ends_lines, encoding, ..job.options };
         self.apply_key_fields(&mut job)?;
         self.work.apply(&mut job);
         let inherited = functions.map(|functions| functions.apply(&mut job, &self.python)).transpose()?;
@@ -435,7 +436,9 @@ impl Args {
         job.combiner = self.combiner.as_ref().map(Function::command);
         job.environment.clone_from(&self.env);
         let &Self { always_separator, worker_directory, isolate: isolated, .. } = self;
-        job.add_options(JobOptions { always_separator, worker_directory, isolated, ..JobOptions::default() });
+        job.options.always_separator = always_separator;
+        job.options.worker_directory = worker_directory;
+        job.options.isolated = isolated;
         job.files.clone_from(&self.file);
         job.fields = Fields { separator: self.separator, key_fields: self.key_fields };
         job.partitioning = match self.partition_fields {

@@ -11,7 +11,6 @@ use crate::cli::input;
 use crate::cli::output::print;
 use crate::cli::text::{counted, parse_duration};
 use crate::logic::cluster::ClusterChange;
-use crate::logic::features::ROTATION;
 use crate::net::token_file;
 use crate::node::exit::{self, Failure};
 
@@ -44,7 +43,7 @@ impl Args {
     pub(super) fn run(self, cluster: &ClusterArgs) -> Result<u8, Failure> {
         let users = serde_json::from_reader(input::open(Some(&self.file))?.1)
             .map_err(|error| Failure::usage(format!("cannot read the users: {error}")))?;
-        let mut plan = Plan { owner: self.owner, users, overlap_ms: None };
+        let mut plan = Plan { owner: self.owner, users, overlap_ms: self.overlap.as_millis() as u64 };
         for (name, user) in &mut plan.users {
             let file = self.tokens.join(name);
             if !self.check || file.exists() {
@@ -52,8 +51,6 @@ impl Args {
             }
         }
         let changes = cluster.run(async |client| {
-            let can_rotate = client.await_cluster().await?.level >= ROTATION;
-            plan.overlap_ms = can_rotate.then_some(self.overlap.as_millis() as u64);
             let mut changes = 0_u64;
             loop {
                 let roster = client.roster(true).await?;

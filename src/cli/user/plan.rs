@@ -28,8 +28,8 @@ pub(super) struct Declared {
 pub(super) struct Plan {
     pub owner: String,
     pub users: BTreeMap<String, Declared>,
-    /// How long a replaced token stays valid. `None` if the cluster cannot rotate tokens: the user is then added again.
-    pub overlap_ms: Option<u64>,
+    /// How long a replaced token stays valid.
+    pub overlap_ms: u64,
 }
 
 pub(super) enum Step {
@@ -105,14 +105,19 @@ impl Plan {
                 User { token, access: Access { jobs: declared.jobs, ..Access::default() } },
             ));
         };
-        let can_rotate = self.overlap_ms.is_some() && *roster.accounts.secret_of(name) == Secret::Token;
+        let can_rotate = *roster.accounts.secret_of(name) == Secret::Token;
         let is_rotating = roster.accounts.rotations.get(name).is_some_and(|it| it.is_unfinished());
         let change = if (present.token != token && !can_rotate) || present.access.jobs != declared.jobs {
             AccountChange::RemoveUser { user }
         } else if present.token != token {
             AccountChange::AddToken { user, token: TokenDigest(token) }
-        } else if let Some(overlap_ms) = self.overlap_ms.filter(|_| is_rotating) {
-            AccountChange::RetireTokens { user, newer: TokenDigest(token), overlap_ms, now_ms: 0 }
+        } else if is_rotating {
+            AccountChange::RetireTokens {
+                user,
+                newer: TokenDigest(token),
+                overlap_ms: self.overlap_ms,
+                now_ms: 0,
+            }
         } else if !roles_of(roster, name).any(|held| *held == role) {
             AccountChange::GrantRole { user, role }
         } else if declared.admin && !present.access.admin {
@@ -179,7 +184,7 @@ mod tests {
                 users.insert(name.to_owned(), declared);
             }
         }
-        Plan { owner: "db".to_owned(), users, overlap_ms: random.bool().then_some(0) }
+        Plan { owner: "db".to_owned(), users, overlap_ms: 0 }
     }
 
     fn allowed(access: &Access) -> BTreeSet<String> {
@@ -216,8 +221,8 @@ mod tests {
     }
 
     fn only(owner: &str, name: &str, token: &str) -> Plan {
-        let declared = Declared { token: Some(token.to_owned()), ..Declared::default() };
-        Plan { owner: owner.to_owned(), users: [(name.to_owned(), declared)].into(), overlap_ms: None }
+        let declared = Declared { token: Some(token.repeat(64)), ..Declared::default() };
+        Plan { owner: owner.to_owned(), users: [(name.to_owned(), declared)].into(), overlap_ms: 0 }
     }
 
     #[test]
@@ -240,7 +245,7 @@ mod tests {
                 assert_eq!(allowed(&user.access), rights(declared));
                 assert!(roster.accounts.rotations.is_empty(), "no earlier token is valid");
                 let stays = |old: &&User| {
-                    let token = plan.overlap_ms.map_or(&old.token, |_| &user.token).clone();
+                    let token = user.token.clone();
                     identity(&User { token, access: old.access.clone() }) == identity(user)
                 };
                 if let Some(old) = before.get(name).filter(stays) {

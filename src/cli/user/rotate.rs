@@ -13,7 +13,6 @@ use crate::cli::role::shown;
 use crate::cli::text::parse_duration;
 use crate::client::Client;
 use crate::logic::access::{AccountChange, Roster, Token, TokenDigest};
-use crate::logic::features::ROTATION;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
 
@@ -100,14 +99,6 @@ async fn add_token(
     token: TokenDigest,
     file: Option<&TokenFile>,
 ) -> Result<Roster, Failure> {
-    let level = client.cluster_at(u64::MAX).await?.level;
-    if level < ROTATION {
-        let text = format!(
-            "a rotation needs feature level {ROTATION}, and the cluster uses {level}; `quorate status` says why. \
-             Finish the upgrade, or remove the user and add it again"
-        );
-        return Err(Failure::new(exit::REFUSED, text));
-    }
     let before = client.roster(false).await?;
     file.map_or(Ok(()), |file| file.check_belongs_to(name, &before))?;
     let added = client.change_accounts(AccountChange::AddToken { user: name.to_owned(), token }).await;

@@ -153,7 +153,7 @@ impl Entry {
         let revision = selected.as_ref().map_or(max, |page| page.revision);
         let mut entries = match selected {
             Ok(page) if page.records.len() == count as usize || page.rest.is_none() => page.records,
-            // The feature level is too low to sort, or the page is too small. Any other cause fails this read, too.
+            // A limit is too low to sort, or the page is too small. Any other cause fails this read, too.
             Ok(_) | Err(ClerkError::Invalid(_)) => self.client().pages(range).all().await?,
             Err(error) => return Err(error),
         };

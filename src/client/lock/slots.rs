@@ -246,7 +246,7 @@ impl<'a> Contender<'a> {
             return Ok(Attempt::TooLate);
         }
         let attempt = match self.take_one_of(&slots[..slots.len().min(CHOICES)], right).await {
-            // The feature level or a limit is too low for several slots. Any other cause fails the retry, too.
+            // A limit is too low for several slots. Any other cause fails the retry, too.
             Err(ClerkError::Invalid(_) | ClerkError::Limit { .. }) => {
                 self.take_one_of(&slots[..1], right).await
             }

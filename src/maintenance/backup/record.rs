@@ -7,7 +7,6 @@ use super::series::Identity;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{CatalogChange, ClusterMap, MAP_KEY};
-use crate::logic::features::BACKUP_DATES;
 use crate::logic::kv::op::Range;
 use crate::logic::messagepack;
 use crate::messages::client::Consistency;
@@ -49,12 +48,10 @@ async fn former_stores(client: &Client, map: &ClusterMap) -> BTreeSet<u64> {
     stores
 }
 
-/// Records in the cluster that the backup taken at `date` is verified, if the feature level supports that.
+/// Records in the cluster that the backup taken at `date` is verified.
 pub(crate) async fn note(client: &Client, date: SystemTime) -> Result<(), ClerkError> {
     let client = client.with_deadline(SYSTEM_TIMEOUT);
-    if client.await_cluster().await?.level >= BACKUP_DATES {
-        let unix_ms = date.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        client.change_catalog(fastrand::u64(1..), CatalogChange::NoteBackup { unix_ms }).await?;
-    }
+    let unix_ms = date.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    client.change_catalog(fastrand::u64(1..), CatalogChange::NoteBackup { unix_ms }).await?;
     Ok(())
 }

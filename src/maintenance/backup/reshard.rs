@@ -17,7 +17,6 @@ use super::port_move::{PortMove, tag_of};
 use super::{BackupError, Contents, Reader, Target, has_data, save_with_summary, unwritable};
 use crate::client::Client;
 use crate::logic::cluster::ClusterMap;
-use crate::logic::features::{PROGRESS, SUCCESSORS};
 use crate::logic::kv::op::{LoadStatus, Revision};
 use crate::logic::kv::{Sharding, Succession, Successor, quoted};
 use crate::maintenance::load::{Summary, is_occupied};
@@ -27,10 +26,6 @@ use crate::messages::backup::Part;
 
 /// The number of the new cluster's addresses that the old one tells its clients.
 const TOLD_ADDRESSES: usize = 7;
-
-const CANNOT_KNOW: &str = "the old cluster has nodes of an older version, so it cannot know that it is replaced, and \
-                           goes on serving old values; stop it, and never run `quorate read-only off` on it once \
-                           clients use the new cluster";
 
 /// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,7 +151,7 @@ impl Reshard<'_> {
         copy: u64,
         revision: Revision,
     ) -> Result<(), BackupError> {
-        if clusters.old.level < SUCCESSORS || mutant!(OpensBesideOriginal) {
+        if mutant!(OpensBesideOriginal) {
             return Ok(());
         }
         let successor = Successor {
@@ -178,13 +173,6 @@ impl Reshard<'_> {
             return refused(format!(
                 "both clusters have the same number of shards, {}; set cluster.shards before the new one first starts",
                 old.shards
-            ));
-        }
-        if old.level < PROGRESS {
-            return refused(format!(
-                "the old cluster needs feature level {PROGRESS}, and uses {}; `quorate status` names the nodes with an \
-                 older version",
-                old.level
             ));
         }
         let old_loads = self.old.load_statuses().await?;
@@ -253,11 +241,10 @@ impl Reshard<'_> {
         self.file.set_len(0).and_then(|()| (&self.file).rewind()).map_err(unwritable)?;
         let mut out = Target::File(BufWriter::new(self.file.try_clone().map_err(unwritable)?));
         let progress = |keys, all| (self.progress)(stage, keys, all);
-        let mut summary = save_with_summary(self.old, &mut out, None, &progress).await?;
+        let summary = save_with_summary(self.old, &mut out, None, &progress).await?;
         let placer = self.placer(clusters)?.skim()?;
         let id = clusters.known_copy.unwrap_or_else(|| self.id_of_copy(&clusters.old, &placer));
         let shards = Shards::choose(self.new, &Contents::default(), id, true).await?;
-        summary.warnings.extend((clusters.old.level < SUCCESSORS).then(|| CANNOT_KNOW.to_owned()));
         let mut survey =
             Survey { shards, summary, opening_revision: placer.opening_revision(), refusal: None };
         if survey.shards.filled.is_empty() {

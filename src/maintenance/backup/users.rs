@@ -7,7 +7,6 @@ use crate::client::Client;
 use crate::logic::access::{AccountChange, AccountError, Accounts, Roster, Secret, User, Users};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
-use crate::logic::features::ACCOUNTS;
 use crate::maintenance::load::Summary;
 use crate::maintenance::plan::Findings;
 
@@ -22,7 +21,7 @@ pub(in crate::maintenance) async fn assess(
 ) -> Result<(), ClerkError> {
     let has_accounts = !(roster.accounts.users.is_empty() && roster.accounts.roles.is_empty());
     let mut existing = Roster::default();
-    if has_accounts && client.await_cluster().await?.level >= ACCOUNTS {
+    if has_accounts {
         existing = client.roster(true).await?;
     } else if !saved.is_empty() || had_other_load {
         existing.users = client.cluster_at(u64::MAX).await?.users;
@@ -114,7 +113,7 @@ pub(super) async fn restore(
     if saved.is_empty() && roster.users.is_empty() && !existing.is_empty() {
         summary.warnings.push("the backup has no users; add them with `quorate user add`".to_owned());
     }
-    // A cluster of an earlier release creates no administrator once it has any user, so those come first.
+    // Administrators come first, so that an interrupted restore leaves one.
     let mut users: Vec<_> = saved.iter().collect();
     users.sort_by_key(|(_, user)| !user.access.admin);
     for (name, user) in users {
@@ -152,12 +151,6 @@ pub(in crate::maintenance) async fn merge(
     summary: &mut Summary,
 ) -> Result<(), ClerkError> {
     if saved.accounts.users.is_empty() && saved.accounts.roles.is_empty() {
-        return Ok(());
-    }
-    if client.await_cluster().await?.level < ACCOUNTS {
-        let text = "the users with passwords and the roles were left out, because a node has an older version; \
-                    `quorate status` names it";
-        summary.warnings.push(text.to_owned());
         return Ok(());
     }
     // The cluster does the same, but cannot return what it has left out.

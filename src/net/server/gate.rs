@@ -10,7 +10,6 @@ use super::authentication::Authentication;
 use super::clients::{Account, ConnectionUsage, Ticket};
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
-use crate::logic::features::VISITORS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Command;
 use crate::logic::raft::message::Envelope;
@@ -150,11 +149,11 @@ impl Gate {
         self.within.as_ref().map(|(map, _)| *map)
     }
 
-    /// Whether the client asks on behalf of a user, but this node's map is too old to list the client's node, or its
-    /// feature level is below `VISITORS`.
+    /// Whether the client asks on behalf of a user, but this node's map is missing, or too old to list the
+    /// client's node.
     fn is_behind_visitor(&self, principal: &Principal) -> bool {
         matches!(self.within, Some((_, Some(Visitor::User { .. }))))
-            && (principal.login().is_none() || self.router.level() < VISITORS)
+            && (principal.login().is_none() || self.router.map().is_none())
     }
 
     fn principal(&self) -> Principal {

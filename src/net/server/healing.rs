@@ -19,7 +19,6 @@ use super::router::Router;
 use super::trust::describe_former_member;
 use crate::logic::cluster::{Catalog, CatalogChange, CatalogError, ClusterMap, HealError, HealRequest};
 use crate::logic::divergence::Coverage;
-use crate::logic::features::{HEALING, LINEAGES};
 use crate::logic::ids::{LogPosition, NodeId};
 use crate::logic::integrity::Alarm;
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -56,15 +55,14 @@ async fn heal(
     if map.newest_placement() < request.distrust.placement {
         return Err(HealError::NoMajority);
     }
-    // These refusals need no leader: the level cannot rise while a member is absent, and the name never changes.
+    // This refusal needs no leader, because the name never changes.
     let has_other_name = request.cluster.as_ref().is_some_and(|cluster| *cluster != map.cluster);
-    if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {
+    if has_other_name && router.catalog().last_of_etcd == LogPosition::default() {
         request.check(node, &map, &router.catalog())?;
     }
     match router.context.trust.coverage(node, &std::mem::take(&mut request.distrust.lineages)) {
         Coverage::Diverged => request.distrust.has_diverged = true,
-        // Below this level, the other replicas may have a program that does not describe its logs.
-        Coverage::Unknown if map.level >= LINEAGES && !request.distrust.has_diverged => {
+        Coverage::Unknown if !request.distrust.has_diverged => {
             return Err(HealError::NoMajority);
         }
         Coverage::Unknown | Coverage::Complete => {}
@@ -102,8 +100,7 @@ pub(in crate::net) fn check_directories(router: &Router, hello: &Hello) -> Optio
     let map = router.map()?;
     let catalog = router.catalog();
     // A directory from before a recovery counts only if its node has healed since. Otherwise this may be a drill.
-    let is_healed_copy =
-        hello.recovery < map.recovery && hello.level >= LINEAGES && catalog.has_replaced(peer, hello.store);
+    let is_healed_copy = hello.recovery < map.recovery && catalog.has_replaced(peer, hello.store);
     if catalog.is_awaited
         || (hello.recovery != map.recovery && !is_healed_copy)
         || !catalog.recognizes(&map, peer, hello.store)

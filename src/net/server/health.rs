@@ -11,7 +11,6 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
 use super::router::{Ask, Router};
-use crate::logic::features::HEALING;
 use crate::logic::health::{DiskEvidence, Health, Lags, Report, Unready, assess};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
@@ -155,20 +154,12 @@ fn needed_placement(router: &Router, only: Option<ShardId>) -> BTreeMap<ShardId,
 
 async fn report_of(router: &Router, node: NodeId, shards: &BTreeSet<ShardId>) -> Option<Report> {
     let is_me = node == router.me().node;
-    let request = if is_me || router.level() >= HEALING {
-        AdminRequest::Replicas { shards: shards.clone() }
-    } else {
-        AdminRequest::Status
-    };
+    let request = AdminRequest::Replicas { shards: shards.clone() };
     let (reply, mut responses) = unbounded_channel();
     let _awaited =
         Awaited(router, router.ask(node, None, ShardId::SYSTEM, RequestBody::Admin(request), &reply)?);
     let Ok(Answer::Admin(answer)) = responses.recv().await?.result else { return None };
-    let replicas = match *answer {
-        AdminReply::Replicas(replicas) => replicas,
-        AdminReply::Status(status) => status.shards,
-        _ => return None,
-    };
+    let AdminReply::Replicas(replicas) = *answer else { return None };
     // Another node that heals has no vote, which is all that matters to this one.
     Some(ShardStatus::report(&replicas, is_me && router.context.trust.integrity().healing.is_some()))
 }

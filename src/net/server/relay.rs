@@ -14,12 +14,11 @@ use tokio::time::timeout;
 use super::authentication::Authentication;
 use super::router::Router;
 use crate::logic::access::Login;
-use crate::logic::features::CLIENTS;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet, Welcome};
 use crate::net::codec::Codec;
 use crate::net::connection::{Connection, Disconnect};
-use crate::net::handshake::{Peer, client_hello};
+use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
 use crate::net::settings::NetSettings;
 use crate::net::transport::Transport;
@@ -73,9 +72,8 @@ pub(in crate::net) async fn run(
     settings: &NetSettings,
 ) -> Disconnect {
     let mut from_client = BytesMut::new();
-    if matches!(node.peer(), Peer::Node { level: CLIENTS.., .. })
-        && let Err(error) =
-            Codec::new(settings.max_frame).encode(&Packet::From { host: host.to_owned() }, &mut from_client)
+    if let Err(error) =
+        Codec::new(settings.max_frame).encode(&Packet::From { host: host.to_owned() }, &mut from_client)
     {
         return error.into();
     }

@@ -49,7 +49,7 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
-    /// The released types of connections and replicas receive only a router, so they reach the context through it.
+    /// The router decides with it whose maps to take, and each connection and actor needs both.
     pub(crate) context: NodeContext,
 }
 

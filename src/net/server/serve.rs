@@ -65,12 +65,11 @@ pub async fn serve_connection(
     connection.load = Some(router.context.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;
-    if let Peer::Node { node, store, level } = peer {
+    if let Peer::Node { node, store, .. } = peer {
         usage.mark_as_node();
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
-        watermarks =
-            Some(WatermarkCheck::new(&router, &outbound, node, store, level, connection.address.clone()));
+        watermarks = Some(WatermarkCheck::new(&router, &outbound, node, store, connection.address.clone()));
         connection.traffic = router.traffic(node);
         // The peer is up, so dial it immediately: Raft replies to it go over this node's own link.
         router.outbound(node).inspect(Outbound::dial_now);

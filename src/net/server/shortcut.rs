@@ -15,7 +15,6 @@ use super::clients::{Account, Ticket};
 use super::gate::limited_to;
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::Principal;
-use crate::logic::features::VISITORS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
@@ -68,8 +67,8 @@ impl Shortcut {
     ) -> Option<Pending> {
         let is_user = match principal {
             Principal::Node | Principal::Anonymous | Principal::Certified => false,
-            Principal::User(_) if self.router.level() >= VISITORS => true,
-            Principal::User(_) | Principal::Unlisted | Principal::Newcomer => return None,
+            Principal::User(_) => true,
+            Principal::Unlisted | Principal::Newcomer => return None,
         };
         if Arc::strong_count(&self.in_flight) > self.max_in_flight {
             return None;
@@ -129,7 +128,13 @@ mod tests {
 
     impl Rig {
         fn new(max_in_flight: usize) -> Rig {
-            let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: 1 };
+            let me = Identity {
+                cluster: "test".to_owned(),
+                node: NodeId(1),
+                store: 1,
+                shards: 1,
+                level: crate::logic::features::NEWEST,
+            };
             let router = Router::new(me, []);
             let batches = Arc::<Mutex<Vec<_>>>::default();
             let received = batches.clone();

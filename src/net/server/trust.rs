@@ -15,7 +15,6 @@ use self::logs::Logs;
 pub(in crate::net) use self::logs::describe_former_member;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::NewerMembers;
-use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::{Alarm, Integrity};
 use crate::logic::watermark::{Remembered, SenderState, Watermark};
@@ -142,11 +141,11 @@ impl Trust {
         self.spec.as_ref().is_some_and(|spec| spec.heals_under_any_name)
     }
 
-    /// Returns the watermark to send to a peer at feature level `level`; `None` unless both sides support watermarks.
-    pub(crate) fn watermark(&self, level: Level) -> Option<IntegrityMessage> {
+    /// Returns the watermark to send to a peer; `None` in a process that has no log.
+    pub(crate) fn watermark(&self) -> Option<IntegrityMessage> {
         let spec = self.spec.as_ref()?;
         let mark = Watermark { process: spec.process, at_start: spec.first_frame, now: (spec.next_frame)() };
-        (level.min(self.me.level) >= HEALING).then_some(IntegrityMessage::Watermark(mark))
+        Some(IntegrityMessage::Watermark(mark))
     }
 
     /// Returns whether a peer has accepted a link of this node since the last call.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::router::Router;
-use crate::logic::features::{HEALING, LINEAGES, Level};
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::logic::watermark::{SenderState, Watermark};
@@ -21,7 +20,7 @@ pub(in crate::net) struct AlreadyConnected(NodeId);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// No watermark has arrived. Nodes of older releases send none.
+    /// No watermark has arrived yet.
     Unchecked,
     Accepted,
     /// The peer's data directory was rolled back. The connection stays open only to tell the peer so.
@@ -34,8 +33,6 @@ pub(in crate::net) struct WatermarkCheck<'a> {
     outbound: &'a Outbound,
     node: NodeId,
     store: u64,
-    /// The feature level that the peer's binary supports.
-    level: Level,
     /// The address that the node has announced.
     address: String,
     state: State,
@@ -51,23 +48,17 @@ impl<'a> WatermarkCheck<'a> {
         outbound: &'a Outbound,
         node: NodeId,
         store: u64,
-        level: Level,
         address: String,
     ) -> Self {
         // A copy of a running node must not take over its address.
         if !router.context.trust.has_process_of(node) {
             router.set_address(node, &address);
         }
-        if level < HEALING {
-            // No watermark will come.
-            router.context.trust.expect_logs(node, level);
-        }
         WatermarkCheck {
             router,
             outbound,
             node,
             store,
-            level,
             address,
             state: State::Unchecked,
             number: 0,
@@ -117,10 +108,8 @@ impl<'a> WatermarkCheck<'a> {
             SenderState::WentBack => {
                 self.state = State::WentBack;
                 let answer = match self.router.map() {
-                    Some(map) if self.level.min(self.router.me().level) >= LINEAGES => {
-                        IntegrityMessage::Outdated { placement: map.newest_placement() }
-                    }
-                    _ => IntegrityMessage::WentBack,
+                    Some(map) => IntegrityMessage::Outdated { placement: map.newest_placement() },
+                    None => IntegrityMessage::WentBack,
                 };
                 // If this answer is lost, the peer's next watermark is answered again.
                 let _ = self.outbound.try_send(answer);
@@ -137,7 +126,7 @@ impl<'a> WatermarkCheck<'a> {
         }
         if self.state == State::Unchecked {
             self.state = State::Accepted;
-            self.number = self.router.context.trust.expect_logs(node, self.level);
+            self.number = self.router.context.trust.expect_logs(node);
             self.router.set_address(node, &self.address);
             let _ = self.outbound.try_send(IntegrityMessage::Accepted);
         }

@@ -182,7 +182,7 @@ mod tests {
                 node: NodeId(node),
                 store: node,
                 shards: 1,
-                level: 1,
+                level: crate::logic::features::NEWEST,
             };
             let router = Router::new(identity(1), [1, 2].map(|node| (NodeId(node), format!("n{node}:1"))));
             // The node waits to create a cluster, as it would after the loss of its data.

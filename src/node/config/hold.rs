@@ -2,16 +2,11 @@
 
 use serde::Deserialize;
 
-use crate::logic::features::{HEALING, Level, NEWEST};
+use crate::logic::features::{Level, NEWEST, OLDEST};
 use crate::node::exit::Failure;
 
-/// The environment variable that overrides `upgrade.hold_level`. Earlier releases ignore it, so it can be set before an
-/// upgrade, and stay set during a downgrade.
+/// The environment variable that overrides `upgrade.hold_level`.
 const VARIABLE: &str = "QUORATE_HOLD_LEVEL";
-
-/// The lowest level that can be held. Below it, the shard controller cannot ask the nodes for their holds. The limit
-/// also prevents a 1 that was meant as "yes" from creating a cluster without features.
-const LOWEST: Level = HEALING;
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,12 +34,12 @@ impl UpgradeConfig {
 
 /// Checks a hold level. A level above the newest would hold nothing, so a typo would make a downgrade impossible.
 pub(super) fn check(level: Level) -> Result<(), String> {
-    if level == 0 || (LOWEST..=NEWEST).contains(&level) { Ok(()) } else { Err(refusal(&level.to_string())) }
+    if level == 0 || (OLDEST..=NEWEST).contains(&level) { Ok(()) } else { Err(refusal(&level.to_string())) }
 }
 
 fn refusal(value: &str) -> String {
     format!(
-        "{value:?} is not a feature level that can be held; use {LOWEST} to {NEWEST}, such as 13 for a way back to \
+        "{value:?} is not a feature level that can be held; use {OLDEST} to {NEWEST}, such as 13 for a way back to \
          0.8.0, or 0 for no hold"
     )
 }

@@ -44,7 +44,6 @@ use crate::client::{Client, ClientOptions, RelayingNode, Revision, ShardId, Shar
 use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Resource;
-use crate::logic::features::VISITORS;
 use crate::messages::clerk::Asker;
 use crate::net::server::clients::{Account, ConnectionUsage};
 use crate::net::transport::Security;
@@ -99,17 +98,8 @@ impl Api {
 
     /// Returns a client that sends requests with the permissions of `asker`.
     pub(super) async fn client_of(&self, shared: &Shared, asker: Asker) -> Result<Client, ClerkError> {
-        let router = &shared.router;
-        let start =
-            |options| Client::relaying(options, RelayingNode { router: router.clone(), is_direct: true });
-        let client = match &asker.principal {
-            // Older nodes learn the user only from the handshake.
-            Principal::User(login) if router.level() < VISITORS => {
-                let token = login.on_behalf().within_node(router.me().store);
-                &start(ClientOptions { token, stateless: true, ..self.options.clone() }).await?
-            }
-            _ => self.client.get_or_try_init(|| start(self.options.clone())).await?,
-        };
+        let node = || RelayingNode { router: shared.router.clone(), is_direct: true };
+        let client = self.client.get_or_try_init(|| Client::relaying(self.options.clone(), node())).await?;
         Ok(client.on_behalf_of(asker))
     }
 }

@@ -9,7 +9,6 @@ use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, Zones};
-use crate::logic::features::ZONES;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::requests::keeping::KeptDeletions;
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus, ShardStatus};
@@ -60,9 +59,6 @@ pub(crate) async fn ask_statuses(client: &Client, map: &ClusterMap) -> Vec<NodeR
 
 /// Asks a node for the zones, or else the shard controller. Returns none if there is no answer.
 pub(crate) async fn ask_zones(client: &Client, map: &ClusterMap, node: Option<NodeId>) -> Zones {
-    if map.level < ZONES {
-        return Zones::default();
-    }
     match client.with_shard(map.system_shard()).admin(node, AdminRequest::Integrity).await {
         Ok(AdminReply::Integrity(integrity)) => integrity.zones,
         _ => Zones::default(),

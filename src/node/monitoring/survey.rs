@@ -18,7 +18,7 @@ use super::{certificates, next_step};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, ZoneRisk, Zones};
-use crate::logic::features::{BACKUP_DATES, HEALING};
+use crate::logic::features::OLDEST;
 use crate::logic::health::{Commits, Health, STALL, Unready, assess};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
@@ -35,7 +35,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Survey {
     pub(crate) map: Option<ClusterMap>,
     pub(crate) asked: Vec<NodeResponse<NodeStatus>>,
-    /// Older nodes have no such record.
+    /// Only of the nodes that have answered.
     pub(crate) integrity: BTreeMap<NodeId, Integrity>,
     pub(crate) health: Health,
     /// Whether the disks have had the time for their tests, so that unknown health is a problem.
@@ -145,6 +145,12 @@ impl Survey {
                  point its clients there, and stop it"
             ));
         }
+        if let Some(level @ ..OLDEST) = self.map.as_ref().map(|map| map.level) {
+            problems.push(format!(
+                "the cluster serves no clients until its data has risen from feature level {level} to {OLDEST}; that \
+                 needs a majority of the nodes with free disk space, and no node that holds a lower level"
+            ));
+        }
         problems.extend(closed(&self.asked));
         for (id, shard) in &self.health.shards {
             let what = match shard.commits {
@@ -238,8 +244,7 @@ impl Survey {
         }
         notes.extend(self.zone_notes());
         notes.extend(self.archives().iter().flatten().filter_map(Archive::note));
-        let notes_backups = self.map.as_ref().is_some_and(|map| map.level >= BACKUP_DATES);
-        if notes_backups && !self.integrity.is_empty() && self.last_backup_unix_ms().is_none() {
+        if self.map.is_some() && !self.integrity.is_empty() && self.last_backup_unix_ms().is_none() {
             let remedy = "run `quorate backup DIRECTORY/ --keep 28` on a schedule";
             notes.push(format!("the cluster has no verified backup yet; {remedy}"));
         }
@@ -373,11 +378,9 @@ async fn ask_again(client: &Client, asked: &mut NodeResponse<NodeStatus>) {
     *asked = ask_all(client, &[(asked.node, asked.address.clone())], status).await.remove(0);
 }
 
-/// A node that should have a record and gives none counts as silent, because it may have an alarm.
+/// A node that gives no record counts as silent, because it may have an alarm.
 async fn ask_integrity(client: &Client, asked: &mut NodeResponse<NodeStatus>) -> Option<(NodeId, Integrity)> {
-    if asked.answer.as_ref().ok()?.level < HEALING {
-        return None;
-    }
+    asked.answer.as_ref().ok()?;
     asked.answer = Err(match client.admin(Some(asked.node), AdminRequest::Integrity).await {
         Ok(AdminReply::Integrity(integrity)) => return Some((asked.node, *integrity)),
         Ok(_) => "it has sent an unexpected response".to_owned(),

@@ -8,7 +8,7 @@ use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 
 /// The earlier releases to which a downgrade is tested, with the highest feature level of each.
-const RELEASES: [(Level, &str); 3] = [(11, "0.5.0"), (12, "0.6.0"), (13, "0.8.0")];
+const RELEASES: [(Level, &str); 1] = [(13, "0.8.0")];
 
 /// The highest feature level that a node supports, and the level at which it holds the cluster, if any.
 #[derive(Clone, Copy)]
@@ -103,31 +103,30 @@ mod tests {
 
     #[test]
     fn each_stage_of_an_upgrade_names_the_way_back_and_the_next_step() {
-        let old = (12, None);
-        let held = (13, Some(12));
-        let new = (13, None);
-        assert_eq!(text(12, &[old, old]), "feature level: 12; the way back to 0.5.0 is closed");
+        let old = (13, None);
+        let held = (14, Some(13));
+        let new = (14, None);
+        assert_eq!(text(13, &[old, old]), "feature level: 13");
         assert_eq!(
-            text(12, &[new, old]),
-            "feature level: 12; the way back to 0.6.0 is open, but closes by itself when all nodes are upgraded\n\
-             to keep it open, restart n1 with QUORATE_HOLD_LEVEL=12; to finish the upgrade, upgrade n2"
+            text(13, &[new, old]),
+            "feature level: 13; the way back to 0.8.0 is open, but closes by itself when all nodes are upgraded\n\
+             to keep it open, restart n1 with QUORATE_HOLD_LEVEL=13; to finish the upgrade, upgrade n2"
         );
         assert_eq!(
-            text(12, &[held, old, new]),
-            "feature level: 12, held; the way back to 0.6.0 is open\n\
-             to keep it open, restart n3 with QUORATE_HOLD_LEVEL=12; to finish the upgrade, upgrade n2, and restart n1 \
+            text(13, &[held, old, new]),
+            "feature level: 13, held; the way back to 0.8.0 is open\n\
+             to keep it open, restart n3 with QUORATE_HOLD_LEVEL=13; to finish the upgrade, upgrade n2, and restart n1 \
              without QUORATE_HOLD_LEVEL and upgrade.hold_level, one at a time"
         );
-        assert_eq!(text(13, &[held, new]), "feature level: 13; the way back to 0.6.0 is closed");
+        assert_eq!(text(14, &[held, new]), "feature level: 14; the way back to 0.8.0 is closed");
     }
 
     #[test]
-    fn the_way_back_follows_the_level_and_not_the_hold() {
-        assert!(text(12, &[(13, Some(11))]).contains("held; the way back to 0.6.0 is open"));
-        assert!(text(11, &[(13, Some(12))]).contains("0.5.0 is open, but closes by itself"));
+    fn old_data_names_a_node_of_the_last_release_that_holds_it() {
         assert_eq!(
-            text(8, &[(13, Some(12)), (8, None)]),
-            "feature level: 8\nto finish the upgrade, upgrade n2"
+            text(12, &[(14, Some(13)), (13, Some(12))]),
+            "feature level: 12\nto finish the upgrade, restart n2 without QUORATE_HOLD_LEVEL and \
+             upgrade.hold_level, one at a time"
         );
     }
 }

@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust, HealError, HealRequest};
-use crate::logic::features::HEALING;
+use crate::logic::features::OLDEST;
 use crate::logic::ids::NodeId;
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::{Hello, Packet};
@@ -98,7 +98,7 @@ impl DamagedNode {
             max_per_day: config.healing.max_per_day,
         };
         let expects_majority = match &map {
-            Some(map) => map.level >= HEALING && map.members().count() > 2,
+            Some(map) => map.members().count() > 2,
             None => {
                 config.cluster.nodes.len().max(config.member.founders.len()) > 2
                     || !config.cluster.join.is_empty()
@@ -123,7 +123,7 @@ impl DamagedNode {
         if is_alone && self.request.distrust.lineages.is_empty() {
             return Err(HealError::TooFewReplicas.into());
         }
-        if self.request.level < self.map.as_ref().map_or(HEALING, |map| map.level.max(HEALING)) {
+        if self.map.as_ref().is_some_and(|map| self.request.level < map.level) {
             return Err(HealError::Level.into());
         }
         let calls = self.listen(config, transport).await?;
@@ -140,8 +140,7 @@ impl DamagedNode {
                     if self.expects_majority.get() {
                         continue;
                     }
-                    let is_old = self.map.as_ref().is_some_and(|map| map.level < HEALING);
-                    return Err(if is_old { HealError::Level } else { HealError::NoMajority }.into());
+                    return Err(HealError::NoMajority.into());
                 }
                 Some(answer) = answers.next() => match answer {
                     Ok(Ok(healed)) => return Ok(healed),
@@ -228,7 +227,7 @@ impl DamagedNode {
             send(&mut stream, &Packet::Goodbye { reason, fatal: false }).await?;
             return unexpected();
         }
-        if hello.level < HEALING {
+        if hello.level < OLDEST {
             return Ok(Err(HealError::Stranger));
         }
         if hello.node.zip(self.map.as_ref()).is_some_and(|(node, map)| !map.nodes.contains_key(&node)) {

@@ -10,7 +10,6 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
-use crate::logic::features::{CATALOG, HEALING, ZONES};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
@@ -110,7 +109,6 @@ pub(crate) async fn enter(
         // A port that this node has chosen because it was free may be that of a stopped node.
         && !config.node.address.is_empty()
         && config.healing.enabled
-        && map.level >= HEALING
     {
         return Err(Failure::damaged(format!(
             "{address} is the address of {node}, whose data is not in this directory"
@@ -130,12 +128,12 @@ pub(crate) async fn enter(
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
     let description = config.description(node, store);
-    if map.level >= ZONES && !description.zone.is_empty() && !config.member.was_added {
+    if !description.zone.is_empty() && !config.member.was_added {
         // A drain may choose this node as soon as it answers. If this fails, the running node repeats it.
         let describe = CatalogChange::Member(MemberChange::Describe { node, description });
         let _ = client.with_deadline(ZONE_TIMEOUT).change_catalog(0, describe).await;
     }
-    let catalog = Catalog { is_awaited: map.level >= CATALOG, ..Catalog::default() };
+    let catalog = Catalog { is_awaited: true, ..Catalog::default() };
     files.write_map_and_catalog(&map, &catalog)?;
     Ok((map.cluster, node))
 }

@@ -5,7 +5,6 @@ use common::wait::{wait_for, wait_until};
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::internal::logic::cluster::ClusterChange;
-use quorate::internal::logic::features::{NEWEST, PROGRESS};
 use quorate::internal::messages::admin::Chaos;
 use quorate::logic::ids::{GroupId, NodeId};
 use serde_json::{Value, json};
@@ -25,12 +24,12 @@ struct Test {
 }
 
 impl Test {
-    async fn start(level: u32) -> Test {
+    async fn start() -> Test {
         let etcd = Port::reserve();
         let http = Port::reserve();
         let config =
             etcd.config(&format!("[chaos]\nenabled = true\n[http]\naddress = {:?}", http.of("{id}")));
-        let cluster = Cluster::start_at_level(level, 1, &[1, 1, 1], &config).await;
+        let cluster = Cluster::start_sharded(1, &[1, 1, 1], &config).await;
         let test = Test { client: cluster.client().await, cluster, etcd, http };
         test.wait_for_status(0, true, 1).await;
         test.wait_for_probes([true; 3]).await;
@@ -72,7 +71,7 @@ impl Test {
 
 #[tokio::test]
 async fn an_idle_cluster_whose_followers_have_hung_disks_is_alive_but_not_ready() {
-    let test = Test::start(NEWEST).await;
+    let test = Test::start().await;
     let leader = test.cluster.leader(&test.client).await;
     for node in test.cluster.nodes().filter(|node| *node != leader) {
         test.inject(node, Chaos::DiskHang { ms: 600_000 }).await;
@@ -86,27 +85,23 @@ async fn an_idle_cluster_whose_followers_have_hung_disks_is_alive_but_not_ready(
     }
 }
 
-/// At the older level, the nodes ask each other as they do during an upgrade.
 #[tokio::test]
 async fn one_full_disk_fails_the_status_and_only_its_own_member() {
-    for level in [PROGRESS, NEWEST] {
-        let test = Test::start(level).await;
-        test.inject(NodeId(3), Chaos::DiskFull { after_bytes: Some(0) }).await;
-        test.wait_for_probes([true, true, false]).await;
-        let problems = test.wait_for_status(1, true, 0).await;
-        assert!(problems.contains("n3 has no space"), "{problems}");
-        // `etcdctl endpoint health` fails if this list has an entry.
-        for node in 1..=3 {
-            let etcd = Etcd::connect(&test.etcd.of(node)).await;
-            wait_until("only the full member lists an alarm", async || {
-                etcd.call("maintenance/alarm", json!({"action": "GET"})).await["alarms"].is_array()
-                    == (node == 3)
-            })
-            .await;
-        }
-        test.inject(NodeId(3), Chaos::DiskFull { after_bytes: None }).await;
-        test.wait_for_status(0, true, 1).await;
+    let test = Test::start().await;
+    test.inject(NodeId(3), Chaos::DiskFull { after_bytes: Some(0) }).await;
+    test.wait_for_probes([true, true, false]).await;
+    let problems = test.wait_for_status(1, true, 0).await;
+    assert!(problems.contains("n3 has no space"), "{problems}");
+    // `etcdctl endpoint health` fails if this list has an entry.
+    for node in 1..=3 {
+        let etcd = Etcd::connect(&test.etcd.of(node)).await;
+        wait_until("only the full member lists an alarm", async || {
+            etcd.call("maintenance/alarm", json!({"action": "GET"})).await["alarms"].is_array() == (node == 3)
+        })
+        .await;
     }
+    test.inject(NodeId(3), Chaos::DiskFull { after_bytes: None }).await;
+    test.wait_for_status(0, true, 1).await;
 }
 
 #[tokio::test]
@@ -140,7 +135,7 @@ async fn a_node_without_a_group_is_ready_unless_it_is_being_removed() {
 
 #[tokio::test]
 async fn an_outage_shows_as_failures_and_neither_as_writes_nor_as_a_move() {
-    let mut test = Test::start(NEWEST).await;
+    let mut test = Test::start().await;
     test.cluster.kill_node(NodeId(2));
     test.cluster.kill_node(NodeId(3));
     test.wait_for_status(1, false, 0).await;

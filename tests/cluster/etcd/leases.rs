@@ -7,7 +7,6 @@ use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::client::{ClientOptions, Command, LeaseId, Lifetime, Op, OpResult, ShardId};
 use quorate::internal::logic::access::Login;
-use quorate::internal::logic::features::HISTORY;
 use quorate::internal::logic::kv::op::{LoadStep, LoadedLease, Record};
 use quorate::logic::ids::NodeId;
 use quorate::{Client, Error};
@@ -130,18 +129,6 @@ async fn a_stream_of_renewals_survives_the_death_of_the_leader() {
         cluster.kill_node(leader);
     };
     renew_on_one_stream(&etcd, &leases, 1000, kill).await;
-}
-
-#[tokio::test]
-async fn leases_are_renewed_singly_during_an_upgrade() {
-    let port = Port::reserve();
-    let cluster = Cluster::start_at_level(HISTORY, 1, &[1], &port.config("")).await;
-    let (client, etcd) = (cluster.client().await, Etcd::connect(&port.of(1)).await);
-    let leases = grant_many(&client, 100).await;
-    renew_on_one_stream(&etcd, &leases, 3000, async || ()).await;
-    client.renew_lease(leases[0]).await.expect("renewed");
-    client.revoke_lease(leases[0]).await.expect("revoked");
-    assert_eq!(client.renew_lease(leases[0]).await.err(), Some(Error::LeaseExpired));
 }
 
 #[tokio::test]

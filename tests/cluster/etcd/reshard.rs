@@ -5,7 +5,6 @@ use std::time::Duration;
 use common::Cluster;
 use common::wait::wait_until;
 use quorate::client::{Lifetime, WatchOptions};
-use quorate::internal::logic::features::PROGRESS;
 use quorate::logic::ids::NodeId;
 use quorate::{Client, Error};
 use serde_json::json;
@@ -328,17 +327,6 @@ async fn a_read_only_cluster_logs_no_refused_write_and_says_why() {
     );
     succeed(&old, &["read-only", "off"]);
     etcd.call("kv/put", put("key", "")).await;
-}
-
-#[tokio::test]
-async fn a_cluster_that_cannot_know_its_successor_is_copied_with_a_warning() {
-    let old = Cluster::start_at_level(PROGRESS, 1, &[1], "").await;
-    let new = Cluster::launch(2, &[1], CLOSED, |_| {});
-    succeed(&old, &["put", "key", "value"]);
-    let copied = succeed(&old, &["reshard", "--to", &new.addresses[0]]);
-    assert!(copied["warnings"].to_string().contains("cannot know that it is replaced"), "{copied}");
-    assert_eq!(succeed(&new, &["range", "--count"])["count"], 1);
-    assert_eq!(succeed(&old, &["read-only", "off"])["read_only"], false);
 }
 
 #[tokio::test]

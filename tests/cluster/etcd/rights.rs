@@ -8,7 +8,6 @@ use common::{Cluster, Reserved};
 use futures_util::future::{join, join_all};
 use quorate::internal::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
 use quorate::internal::logic::cluster::{CATALOG_KEY, ClusterChange, MAP_KEY};
-use quorate::internal::logic::features::{RIGHTS, TRANSACTIONS};
 use quorate::internal::logic::kv::op::{Changes, Command, Op, Range};
 use quorate::internal::messages::client::{Consistency, Request, RequestBody, ServerError};
 use quorate::internal::messages::wire::{Hello, Packet, Visitor};
@@ -164,7 +163,7 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
     let token = add_admin(&first).await;
     let admin = native(&cluster, token.clone()).await;
     let user = add_user(&first, "app", &[""]).await;
-    first.turn_logins_on().await.expect("they are on");
+    first.change_accounts(AccountChange::Enable).await.expect("they are on");
     let map = admin.cluster().await.expect("the map");
     let system: Vec<NodeId> = map.replicas(map.system_shard()).collect();
     let shard = map.all_shards().find(|shard| map.replicas(*shard).all(|node| !system.contains(&node)));
@@ -333,30 +332,6 @@ async fn a_token_expires_is_no_password_and_its_streams_go_on() {
     root.change_accounts(AccountChange::RemoveRole { role: "other".to_owned() }).await.expect("removed");
     root.put("a", "1").await.expect("written");
     stream.events(1).await;
-}
-
-#[tokio::test]
-async fn an_upgrade_ends_the_tokens_that_a_backup_could_give() {
-    let port = Port::reserve();
-    let mut cluster = Cluster::start_at_level(TRANSACTIONS, 1, &[1], &port.config(QUICK)).await;
-    let etcd = Etcd::connect(&port.of(1)).await;
-    set_up(&etcd).await;
-    let old = token(&etcd, "root").await;
-    let before = revision(&etcd.with_header("token", &old).call("kv/range", range("secret", "")).await);
-    let salt = secret(&cluster);
-    cluster.kill_node(NodeId(1));
-    cluster.level.store(0, std::sync::atomic::Ordering::Relaxed);
-    cluster.start_node(NodeId(1));
-    let root = root(&cluster).await;
-    wait_until("the level is raised", async || root.cluster().await.is_ok_and(|map| map.level >= RIGHTS))
-        .await;
-    let etcd = Etcd::connect(&port.of(1)).await;
-    let answer = etcd.with_header("token", &old).try_call("kv/range", range("secret", "")).await;
-    assert_eq!(answer, Err(INVALID_TOKEN.to_owned()));
-    assert_protected(&etcd).await;
-    let past = json!({"key": b64("secret"), "revision": before});
-    assert_eq!(log_in(&etcd, "root").await.keys(past).await, ["secret"], "the history is whole");
-    wait_until("the file has the secret", async || secret(&cluster) != salt).await;
 }
 
 #[tokio::test]

@@ -191,12 +191,3 @@ async fn an_interrupted_rotation_locks_nobody_out_and_an_overlap_ends_after_a_re
     command(&restored, "", &format!("restore {backup}"));
     assert_eq!([&app, &new_app, &third].map(|token| is_valid(&restored, token)), [false, true, true]);
 }
-
-#[tokio::test]
-async fn a_cluster_at_the_previous_level_refuses_a_rotation() {
-    let cluster = Cluster::start_at_level(12, 1, &[1], "").await;
-    let (root, app) = set_up(&cluster);
-    let refusal = try_command(&cluster, &root, "user rotate app").expect_err("older nodes would lose it");
-    assert!(refusal.contains("needs feature level 13, and the cluster uses 12"), "{refusal}");
-    assert!(is_valid(&cluster, &app));
-}

@@ -1,6 +1,5 @@
 //! What users share at a port, and what they keep after they have gone, lost a role, or got their password again.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::Cluster;
@@ -8,7 +7,6 @@ use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::Error;
 use quorate::internal::logic::access::{AccountChange, Permission, Token};
-use quorate::internal::logic::features::PROGRESS;
 use quorate::internal::logic::kv::op::{Command, KvError, Lifetime, Op, OpResult, Reply, Stamp};
 use quorate::internal::messages::client::{Answer, Request, RequestBody, ServerError};
 use quorate::internal::messages::wire::{Hello, Packet, Visitor};
@@ -84,27 +82,6 @@ async fn users_take_no_connections_and_each_call_has_the_rights_of_its_own_user(
 }
 
 #[tokio::test]
-async fn the_clerks_of_users_end_when_all_nodes_are_upgraded() {
-    let port = Port::reserve();
-    let mut cluster = Cluster::start_at_level(PROGRESS, 1, &[1, 1], &port.config(QUICK)).await;
-    set_up(&Etcd::connect(&port.of(1)).await).await;
-    cluster.level.store(0, Ordering::Relaxed);
-    for (node, has_own_clerks) in [(NodeId(1), true), (NodeId(2), false)] {
-        cluster.kill_node(node);
-        cluster.start_node(node);
-        let root = root(&cluster).await;
-        wait_until("the cluster serves", async || root.put("a", "").await.is_ok()).await;
-        let etcd = Etcd::connect(&port.of(1)).await;
-        register(&log_in(&etcd, OPS).await, "a").await;
-        let admin = token(&etcd, "root").await;
-        let is_expected =
-            async || run_as(&cluster, &admin, &["tree"], "").contains("clerk-") == has_own_clerks;
-        wait_until("the clerks fit the level", is_expected).await;
-        assert_protected(&etcd).await;
-    }
-}
-
-#[tokio::test]
 async fn only_a_node_can_ask_for_a_user_and_its_session_stays_its_own() {
     let (cluster, etcd, _port) = single_node(QUICK).await;
     set_up(&etcd).await;
@@ -149,7 +126,7 @@ async fn add_worker(cluster: &Cluster) -> (Token, Token) {
     ] {
         client.change_accounts(change).await.expect("changed");
     }
-    client.turn_logins_on().await.expect("they are on");
+    client.change_accounts(AccountChange::Enable).await.expect("they are on");
     tokens
 }
 
@@ -209,7 +186,7 @@ async fn a_token_that_may_only_read_runs_a_batch_of_gets() {
     }
     add_admin(&client).await;
     let reader = super::security::add_user(&client, "reader", 1, &[""], &[]).await;
-    client.turn_logins_on().await.expect("they are on");
+    client.change_accounts(AccountChange::Enable).await.expect("they are on");
     for args in [&["batch"][..], &["batch", "--no-atomic"]] {
         let output = run_as(&cluster, reader.expose(), args, "get a\nget b\nget c\nget d\n");
         assert_eq!(output.matches("found").count(), 4, "{output}");

@@ -3,13 +3,10 @@
 use std::fs;
 use std::io::Write;
 
-use common::Cluster;
-use quorate::internal::logic::features::JOB_OPTIONS;
 use quorate::internal::logic::mapreduce::shipped::{MAX_BYTES, MAX_FILES};
 use tar::EntryType::{self, Directory, GNULongName, Link, Regular, Symlink};
 
-use super::{HadoopShell, everywhere, job_with_files};
-use crate::processes::{block_on, wait_for_workers};
+use super::{HadoopShell, everywhere};
 
 /// Returns the header of an entry of tar. It does not check the names.
 fn header(kind: EntryType, name: &str, mode: u32, size: u64, target: &str) -> Vec<u8> {
@@ -153,17 +150,6 @@ fn an_archive_that_is_too_large_to_ship_goes_through_hdfs() {
         assert_eq!(shell.ok("fs -cat out/part-00000"), format!("{MAX_BYTES}\t\n"));
         assert_eq!(shell.ok("fs -ls -C /"), "/user\n");
     });
-}
-
-#[test]
-fn a_cluster_that_is_being_upgraded_runs_what_it_did_before() {
-    let cluster = block_on(Cluster::start_at_level(JOB_OPTIONS, 1, &[1], "[mapreduce]\nenabled = true\n"));
-    wait_for_workers(&cluster, 1);
-    let shell = HadoopShell::new("x\n").on(&cluster);
-    let (options, expected) = job_with_files(&shell);
-    assert_eq!(shell.text(&format!("{options} -combiner cat")), expected);
-    let error = "(record delimiter): it needs feature level 7";
-    shell.fails("-D textinputformat.record.delimiter=x -mapper cat", error);
 }
 
 #[test]

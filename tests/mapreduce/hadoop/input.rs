@@ -4,10 +4,6 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use common::{binary, run};
-use quorate::internal::logic::features::{JOB_OPTIONS, REPLICAS};
-use quorate::internal::mapreduce::task::Control;
-use quorate::internal::mapreduce::{builtin, plan};
-use quorate::mapreduce::function::Functions;
 
 use super::{HadoopShell, everywhere};
 
@@ -48,19 +44,6 @@ fn snappy_and_lz4_are_read() {
             assert_eq!(shell.ok(&format!("fs -fs local -text {name}")), text().repeat(2));
         }
     });
-}
-
-#[test]
-fn only_new_workers_get_snappy() {
-    let shell = HadoopShell::new("");
-    for (name, content, level) in [("a.snappy", bytes(SNAPPY), REPLICAS), ("a.bz2", vec![1], JOB_OPTIONS)] {
-        shell.write(name, content);
-        let job =
-            builtin::job("wc", &[], vec![shell.path(name).display().to_string()], "out").expect("a job");
-        let plan =
-            plan::plan("1".into(), job, 1, &Functions::builtin(), &Control::default()).expect("planned");
-        assert_eq!(plan.setup.job.level(), level);
-    }
 }
 
 #[test]

@@ -58,6 +58,9 @@ TEST = """
             }
 """
 
+# The recordings of formats that releases still read, but no longer write.
+UNWRITTEN = ["backup-2"]
+
 
 def recorded() -> list[str]:
     """Returns the releases that can share a cluster with the present program, from the first to the last."""
@@ -72,11 +75,7 @@ def write_tests() -> None:
 def optional_recorders(source: Path) -> dict[str, Callable[[Program, Path], None]]:
     """Returns the functions whose recordings a release may omit, by the names of those recordings."""
 
-    def frames(name: str, version: int) -> Callable[[Program, Path], None]:
-        return lambda program, to: remote.record_frames(program, to / f"{name}.json", build.Libraries(source), version)
-
     return {
-        "backup-2": fixtures.record_backup_of_level_5,
         "small-files": fixtures.record_small_files,
         "read-only": fixtures.record_read_only,
         "replaced": fixtures.record_replaced,
@@ -95,8 +94,9 @@ def optional_recorders(source: Path) -> dict[str, Callable[[Program, Path], None
         "python-jobs": jobs.record_python_jobs,
         "machine": lambda program, to: machine.record_machine(program, to, build.Libraries(source)),
         "digests": lambda program, to: machine.record_digests(program, to, build.Libraries(source)),
-        "remote-frames": frames("remote-frames", 1),
-        "remote-frames-2": frames("remote-frames-2", 2),
+        "remote-frames-2": lambda program, to: remote.record_frames(
+            program, to / "remote-frames-2.json", build.Libraries(source)
+        ),
         "logins backup-4": logins.record_logins,
         "chart-users": chart_users.record_chart_users,
         "takeover": takeover.record_takeover,
@@ -133,7 +133,8 @@ def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
             (directory / f"{name}.json").unlink(missing_ok=True)
             (directory / f"{name}.tar.gz").unlink(missing_ok=True)
         # The tests take a directory with this file for a release.
-        write_json(directory / "release.json", {"commit": build.resolve(commit), "omitted": sorted(omitted)})
+        absent = sorted([*omitted, *UNWRITTEN])
+        write_json(directory / "release.json", {"commit": build.resolve(commit), "omitted": absent})
         shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)
     paths.write_index(RELEASES)
     write_tests()
@@ -195,7 +196,6 @@ def main() -> None:
         which = mode.add_mutually_exclusive_group()
         which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: all releases")
         which.add_argument("--last", action="store_true", help="only the last release")
-        which.add_argument("--older", action="store_true", help="all releases except the last")
         mode.add_argument(
             "--binary",
             action="append",
@@ -211,7 +211,7 @@ def main() -> None:
         elif options.mode == "record-archive":
             record_archive(options.format, options.binary)
         else:
-            commits = recorded()[-1:] if options.last else recorded()[:-1] if options.older else options.commits
+            commits = recorded()[-1:] if options.last else options.commits
             releases, new = build_all(commits, dict(options.binary))
             if options.mode == "check":
                 check(releases, new)

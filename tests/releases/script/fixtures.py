@@ -292,27 +292,6 @@ def restore(r: Recording, source: Recording) -> None:
     r.quorate("restore keys.backup", "types")
 
 
-def record_backup_of_level_5(program: Program, directory: Path) -> None:
-    """A cluster that has users, and is not fully upgraded, writes format 2."""
-    with record(program, None, 9, groups=[1], secure=True) as source:
-        source.start("--level", "5")
-        source.shell(as_user("$(cat data/*/admin-token)", "user list"), wait=True)
-        token = source.quorate("user add ann --write own/ --read shared/")["token"]
-        for words in ["put shared/a one", "append shared/a +two", "put ttl value --ttl 10h", "put --hex 00ff ff00"]:
-            source.quorate(words)
-        source.quorate("backup keys.backup")
-        expect(source.shell("head -n 1 keys.backup"), "quorate backup 2\n", "the format of the backup")
-        with record(program, directory / "backup-2", 10, groups=[1], shards=2, secure=True) as r:
-            restore(r, source)
-            # Revisions in a cluster that is restored from this format depend on the clock.
-            without_revisions = """sed -e 's/"created":[0-9]*/"created":0/' -e 's/"modified":[0-9]*/"modified":0/'"""
-            r.shell(f"quorate range --json {TIMEOUT} | {without_revisions}")
-            r.quorate("user list")
-            r.shell(as_user(token, "get shared/a"), wait=True)
-            r.shell(as_user(token, "put own/a value"))
-            r.shell(as_user(token, "put shared/a other"), code=1)
-
-
 def record_small_files(program: Program, directory: Path) -> None:
     """By default, the files of the log are smaller than `storage.segment_bytes`, and grow with the rate of writes."""
     with record(program, directory / "small-files", 14, groups=[1], storage="") as r:

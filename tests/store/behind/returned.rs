@@ -1,6 +1,5 @@
 //! A member never returns older data than before, and reports when it cannot reach a leader.
 
-use quorate::internal::logic::features::{HEALING, NEWEST};
 use quorate_etcd::logic::status::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -179,29 +178,27 @@ fn an_event_counts_as_returned() {
 /// The member hears the heartbeats of the next leader, but takes none of its entries.
 #[test]
 fn a_member_does_not_report_a_term_that_it_has_only_heard_of() {
-    for level in [HEALING, NEWEST] {
-        simulate(async || {
-            let rig = Rig::start_with(1, |config| config.internal.level = level).await;
-            put(&rig.at_sick, "key", Vec::new()).await;
-            rig.cluster.run_for(SECOND).await;
-            let before = read(&rig.at_sick).await.expect("it is read");
-            rig.block_outward();
-            rig.freeze(Sickness::FullDisk).await;
-            put(&rig.at_leader, "key", Vec::new()).await;
-            let target_id = 6 - rig.leader.0 - rig.sick.0;
-            rig.at_leader
-                .call::<Done>(Method::MoveLeader, &MoveLeaderRequest { target_id })
-                .await
-                .expect("moved");
-            rig.cluster.run_for(SECOND / 2).await;
-            assert_eq!(rig.status(rig.sick).await.leader, Some(NodeId(target_id)));
-            let after = read(&rig.at_sick).await.expect("the member has returned nothing newer");
-            assert_eq!(after.kvs, before.kvs);
-            let term = |response: &RangeResponse| response.header.as_ref().expect("a header").raft_term;
-            assert_eq!(term(&after), term(&before), "level {level}");
-            assert!(term(&read(&rig.at_leader).await.expect("it is read")) > term(&after), "level {level}");
-        });
-    }
+    simulate(async || {
+        let rig = Rig::start_with(1, |_| {}).await;
+        put(&rig.at_sick, "key", Vec::new()).await;
+        rig.cluster.run_for(SECOND).await;
+        let before = read(&rig.at_sick).await.expect("it is read");
+        rig.block_outward();
+        rig.freeze(Sickness::FullDisk).await;
+        put(&rig.at_leader, "key", Vec::new()).await;
+        let target_id = 6 - rig.leader.0 - rig.sick.0;
+        rig.at_leader
+            .call::<Done>(Method::MoveLeader, &MoveLeaderRequest { target_id })
+            .await
+            .expect("moved");
+        rig.cluster.run_for(SECOND / 2).await;
+        assert_eq!(rig.status(rig.sick).await.leader, Some(NodeId(target_id)));
+        let after = read(&rig.at_sick).await.expect("the member has returned nothing newer");
+        assert_eq!(after.kvs, before.kvs);
+        let term = |response: &RangeResponse| response.header.as_ref().expect("a header").raft_term;
+        assert_eq!(term(&after), term(&before));
+        assert!(term(&read(&rig.at_leader).await.expect("it is read")) > term(&after));
+    });
 }
 
 #[test]

@@ -156,7 +156,7 @@ pub fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, StoredError> {
 /// If a user or role is damaged, or a limit is exceeded.
 pub fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalog) -> Result<(), StoredError> {
     let saved = roster(stored, &Keyspace::plain())?;
-    catalog.accounts.prepare(map);
+    catalog.accounts.prepare();
     catalog.accounts.merge(&mut map.users, &saved).map_err(StoredError::Merge)?;
     catalog.accounts.is_enabled |= stored.is_enabled;
     Ok(())

@@ -9,8 +9,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, KeyRange, KeyRanges, PasswordHash, Rotations, Token, TokenDigest, User, Users};
-use crate::cluster::ClusterMap;
-use crate::features::{ACCOUNTS, Level, RIGHTS, ROTATION};
 use crate::kv::blob;
 use crate::{hex, is_default};
 
@@ -43,11 +41,11 @@ pub struct Accounts {
     pub users: BTreeMap<String, Account>,
     /// The roles, with their permissions in the order of the keys.
     pub roles: BTreeMap<String, Vec<Permission>>,
-    /// Counts the [seals](super::Login::seal) that passwords have got, so that none repeats. It is 0 below feature
-    /// level [`RIGHTS`].
+    /// Counts the [seals](super::Login::seal) that passwords have got, so that none repeats. It is 0 in a
+    /// catalog from before feature level 9.
     #[serde(skip_serializing_if = "is_default")]
     pub seals: u64,
-    /// The users whose earlier tokens are still valid. It is empty below feature level [`ROTATION`].
+    /// The users whose earlier tokens are still valid.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub rotations: Rotations,
 }
@@ -193,16 +191,6 @@ pub enum AccountError {
 }
 
 impl AccountChange {
-    /// Returns the feature level that the change needs.
-    pub fn level(&self) -> Level {
-        use AccountChange::{AddToken, ExpireTokens, RetireTokens};
-        if matches!(self, AddToken { .. } | RetireTokens { .. } | ExpireTokens { .. }) {
-            ROTATION
-        } else {
-            ACCOUNTS
-        }
-    }
-
     /// Sets `now_ms` to this Unix time, if the change has such a field.
     pub fn set_time(&mut self, unix_ms: u64) {
         if let AccountChange::RetireTokens { now_ms, .. } | AccountChange::ExpireTokens { now_ms } = self {
@@ -296,17 +284,10 @@ impl Accounts {
         (self.seals > 0 && !self.salt.is_empty()).then_some(&self.salt)
     }
 
-    /// Prepares the accounts of a cluster for their first password. The result depends on the map alone.
-    pub fn prepare(&mut self, map: &ClusterMap) {
-        if self.seals > 0 || !self.salt.is_empty() {
-            return;
-        }
-        if map.level >= RIGHTS {
+    /// Prepares the accounts of a cluster for their first password.
+    pub fn prepare(&mut self) {
+        if self.seals == 0 && self.salt.is_empty() {
             self.seals = 1;
-        } else {
-            // Nodes of the previous release derive their tokens from a salt.
-            let stores: Vec<String> = map.nodes.values().map(|member| member.store.to_string()).collect();
-            self.salt = Token::of_text(stores.join(" ")).digest();
         }
     }
 

@@ -1,8 +1,7 @@
 //! The catalog: the part of the cluster configuration that only nodes receive.
 //!
 //! Every user may read the [`ClusterMap`], and its fields are fixed. The catalog changes in the same transaction as the
-//! map, and travels and is stored with it. It stays empty below feature level `CATALOG`, because older nodes would
-//! lose it.
+//! map, and travels and is stored with it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,7 +11,7 @@ use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced, Vacancies, Zones};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::{BACKUP_DATES, CATALOG, DEPARTURES, FITNESS, HEALING, RIGHTS};
+use crate::features::RIGHTS;
 use crate::ids::{LogPosition, NodeId, ShardId};
 use crate::is_default;
 
@@ -167,9 +166,7 @@ impl Configuration {
         next.map.number = self.map.number;
         next.follow_map_change(change)?;
         next.change_vacancies(&self.map, change);
-        if let ClusterChange::Drain { node, .. } = change
-            && self.map.level >= DEPARTURES
-        {
+        if let ClusterChange::Drain { node, .. } = change {
             next.catalog.drained.insert(*node);
         }
         if let ClusterChange::RemoveUser { name } = change {
@@ -193,20 +190,9 @@ impl Configuration {
         down: &BTreeSet<NodeId>,
     ) -> Result<Self, CatalogError> {
         let mut next = self.clone();
-        let level = match change {
-            CatalogChange::ClearAlarms => HEALING,
-            CatalogChange::AvoidLeader { .. } => FITNESS,
-            CatalogChange::Account(change) => change.level(),
-            CatalogChange::NoteBackup { .. } => BACKUP_DATES,
-            _ => CATALOG,
-        };
         match change {
             _ if self.catalog.requests.contains(&request) => {}
             CatalogChange::Barrier => {}
-            _ if self.map.level < level => {
-                let text = "some node has an older version, or cannot be reached; `quorate status` names it";
-                return Err(invalid(text));
-            }
             CatalogChange::Member(change) => next.change_member(change, down)?,
             CatalogChange::Heal { node, request } => next.heal(*node, request, down)?,
             CatalogChange::NoteBackup { unix_ms } => next.catalog.last_backup_unix_ms = Some(*unix_ms),
@@ -223,7 +209,7 @@ impl Configuration {
                 }
             }
             CatalogChange::Account(change) => {
-                next.catalog.accounts.prepare(&self.map);
+                next.catalog.accounts.prepare();
                 next.catalog.accounts.apply(&mut next.map.users, change)?;
             }
         }
@@ -249,9 +235,7 @@ impl Configuration {
     /// Completes a changed configuration, which still has the numbers of this one.
     fn succeed_with(&self, mut next: Configuration) -> Configuration {
         next.replaced.retain(|node| next.map.is_unassigned(*node));
-        if next.map.level >= DEPARTURES {
-            next.catalog.leaving.clone_from(&next.replaced);
-        }
+        next.catalog.leaving.clone_from(&next.replaced);
         next.catalog.drained.retain(|node| next.map.is_unassigned(*node));
         next.catalog.avoided.retain(|node| next.map.is_member(*node));
         next.catalog.zones.retain_members(&next.map);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterMap;
 use super::catalog::{Catalog, Configuration};
-use crate::features::{HEALING, Level};
+use crate::features::Level;
 use crate::ids::{GroupId, LogPosition, NodeId, ShardId};
 use crate::is_default;
 use crate::raft::lineage::Lineage;
@@ -106,7 +106,7 @@ pub enum HealError {
     NoMajority,
     #[error("its replica group has no majority without it")]
     TooFewReplicas,
-    #[error("healing needs feature level {HEALING}, and a program that supports the level of the cluster")]
+    #[error("healing needs a program that supports the feature level of the cluster")]
     Level,
     #[error("it has reached healing.max_per_day = {0}; replace the disk, or move its data directory aside")]
     TooOften(u32),
@@ -159,7 +159,7 @@ impl HealRequest {
         if !self.is_from(node, map, catalog) {
             return Err(HealError::Stranger);
         }
-        if map.level < HEALING || self.level < map.level {
+        if self.level < map.level {
             return Err(HealError::Level);
         }
         let is_small = |group| map.groups[&group].nodes.len() < super::SAFE_REPLICAS;
@@ -265,6 +265,7 @@ impl Configuration {
 mod tests {
     use super::*;
     use crate::cluster::{CatalogChange, CatalogError, ClusterChange, Member, Vacancies};
+    use crate::features::NEWEST;
     use crate::ids::GroupId;
 
     const NODE: NodeId = NodeId(1);
@@ -273,12 +274,12 @@ mod tests {
         let member =
             |id| (NodeId(id), Member { address: format!("n{id}:1"), store: 10 + id, removed: false });
         let groups = [(GroupId(1), (1..=size).map(NodeId).collect())].into();
-        let map = ClusterMap::initial("test", 1, HEALING, (1..=size).map(member).collect(), groups);
+        let map = ClusterMap::initial("test", 1, NEWEST, (1..=size).map(member).collect(), groups);
         Configuration { map, catalog: Catalog::default(), replaced: BTreeSet::new() }
     }
 
     fn request(new_store: u64) -> HealRequest {
-        HealRequest { new_store, level: HEALING, max_per_day: 2, ..HealRequest::default() }
+        HealRequest { new_store, level: NEWEST, max_per_day: 2, ..HealRequest::default() }
     }
 
     fn heal(

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, CatalogError, Configuration, invalid};
 use super::{ClusterChange, ClusterMap, MAX_REPLICAS, check_zone};
-use crate::features::ZONES;
 use crate::ids::{GroupId, NodeId};
 use crate::notation::parse_endpoint;
 
@@ -149,8 +148,7 @@ impl Catalog {
             Some(profile) => profile.name == *name && profile.client_urls == *client_urls,
             None => name.is_empty() && client_urls.is_empty(),
         };
-        let has_zone = map.level < ZONES || self.zones.has(node, zone);
-        is_described && has_zone && map.node_of(*store) == Some(node)
+        is_described && self.zones.has(node, zone) && map.node_of(*store) == Some(node)
     }
 }
 
@@ -342,9 +340,7 @@ impl Configuration {
         }
         self.map.nodes.entry(node).and_modify(|member| member.store = store);
         check_zone(&zone).map_err(invalid)?;
-        if self.map.level >= ZONES {
-            self.catalog.zones.set(node, &zone);
-        }
+        self.catalog.zones.set(node, &zone);
         if !self.catalog.has_description(&self.map, node, description) {
             self.store(Profile { name, client_urls, ..self.find(self.catalog.member_id(node))? });
         }

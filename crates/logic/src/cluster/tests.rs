@@ -1,6 +1,5 @@
 use super::*;
 use crate::access::Access;
-use crate::features::ZONES;
 
 fn member(n: u64) -> (NodeId, Member) {
     (NodeId(n), Member { address: format!("n{n}:1"), store: 100 + n, removed: false })
@@ -345,7 +344,7 @@ fn an_inconsistent_map_does_not_panic() {
 
 #[test]
 fn the_last_administrator_cannot_be_removed() {
-    let map = ClusterMap { level: USERS, ..map(3) };
+    let map = map(3);
     let user = |admin| User { token: format!("{admin}"), access: Access { admin, ..Access::default() } };
     let add = |map: &ClusterMap, name: &str, admin| {
         map.change(&ClusterChange::AddUser { name: name.to_owned(), user: user(admin) })
@@ -355,19 +354,17 @@ fn the_last_administrator_cannot_be_removed() {
     let map = add(&add(&map, "admin", true).expect("the first"), "app", false).expect("another");
     assert_eq!(add(&map, "app", false), Ok(map.clone()), "the change is idempotent");
     assert!(add(&map, "app", true).is_err(), "adding a user again does not change its permissions");
-    assert!(add(&map, "a/b", false).is_err() && add(&map, "", false).is_err());
+    assert!(add(&map, "a b", false).is_err() && add(&map, "", false).is_err());
     assert!(remove(&map, "admin").is_err());
     let map = remove(&map, "app").expect("only the last administrator is kept");
     assert_eq!(remove(&map, "app"), Ok(map.clone()), "the change is idempotent");
     let map = remove(&add(&map, "root", true).expect("another"), "admin").expect("there is one left");
     assert_eq!(map.users.keys().collect::<Vec<_>>(), ["root"]);
-    let old = ClusterMap { level: USERS - 1, ..map };
-    assert!(add(&old, "late", false).is_err(), "old nodes do not support users");
 }
 
 #[test]
 fn the_total_size_of_users_is_limited() {
-    let mut map = ClusterMap { level: USERS, ..map(3) };
+    let mut map = map(3);
     let write = (0..100).map(|i| format!("{i}{}", "x".repeat(100))).collect();
     let user = User { token: String::new(), access: Access { write, ..Access::default() } };
     let mut added = 0;
@@ -404,7 +401,6 @@ fn drain(cluster: &Configuration, node: u64, shrink: bool) -> Result<Configurati
 #[test]
 fn a_drained_node_gets_replicas_only_by_name() {
     let mut cluster = in_zones(with_more(sharded(2, &[1, 1, 1]), 2), "");
-    cluster.map.level = crate::features::DEPARTURES;
     for node in [1, 2] {
         cluster = drain(&cluster, node, false).expect("there is a spare");
     }
@@ -421,22 +417,18 @@ fn a_drained_node_gets_replicas_only_by_name() {
 }
 
 #[test]
-fn the_catalog_names_departures_from_their_feature_level_on() {
-    let level = crate::features::DEPARTURES;
+fn the_catalog_names_departures() {
     let mut cluster = in_zones(with_more(map(3), 1), "");
-    cluster.map.level = level - 1;
     let mut apply = |change| {
         cluster = cluster.change_map(&change, &nodes(&[])).expect("it is possible");
         (cluster.catalog.drained.clone(), cluster.catalog.leaving.clone())
     };
-    let none = (nodes(&[]), nodes(&[]));
-    assert_eq!(apply(ClusterChange::Drain { node: NodeId(1), shrink: false }), none);
+    assert_eq!(apply(ClusterChange::Drain { node: NodeId(1), shrink: false }), (nodes(&[1]), nodes(&[])));
     assert_eq!(
-        apply(ClusterChange::Admit { store: 9, address: "new:1".into(), replace: Some(NodeId(2)) }),
-        none
+        apply(ClusterChange::Admit { store: 9, address: "new:1".into(), replace: Some(NodeId(2)) }).1,
+        nodes(&[2])
     );
-    assert_eq!(apply(ClusterChange::Raise { level }).1, nodes(&[2]));
-    assert_eq!(apply(ClusterChange::Remove { node: NodeId(2) }), none);
+    assert_eq!(apply(ClusterChange::Remove { node: NodeId(2) }), (nodes(&[1]), nodes(&[])));
 }
 
 #[test]
@@ -472,20 +464,18 @@ fn a_zone_with_half_of_a_group_is_a_risk_with_a_remedy() {
 }
 
 #[test]
-fn a_zone_is_recorded_from_its_feature_level_on_and_stays_until_it_is_changed() {
+fn a_zone_stays_until_it_is_changed() {
     let node = NodeId(1);
     let mut cluster = in_zones(map(3), "");
-    let mut describe = |level, zone: &str| {
-        cluster.map.level = level;
+    let mut describe = |zone: &str| {
         let description = Description { store: 101, zone: zone.to_owned(), ..Description::default() };
         let change = CatalogChange::Member(MemberChange::Describe { node, description: description.clone() });
         cluster = cluster.change_catalog(0, &change, &nodes(&[]))?;
         assert!(cluster.catalog.has_description(&cluster.map, node, &description));
         Ok::<_, CatalogError>(cluster.catalog.zones.of(node).unwrap_or_default().to_owned())
     };
-    assert_eq!(describe(ZONES - 1, "a").as_deref(), Ok(""));
     for (label, recorded) in [("a", "a"), ("", "a"), ("b", "b"), ("none", "")] {
-        assert_eq!(describe(ZONES, label).as_deref(), Ok(recorded));
+        assert_eq!(describe(label).as_deref(), Ok(recorded));
     }
-    describe(ZONES, "a\"b").expect_err("it would break the metrics");
+    describe("a\"b").expect_err("it would break the metrics");
 }

@@ -23,7 +23,7 @@ fn log(terms: &[Term], voters: &[u64], since: u64) -> LogSummary {
 fn known(me: u64, logs: &[&LogSummary]) -> KnownLogs {
     let mut known = KnownLogs::new(NodeId(me), NewerMembers::new());
     for (node, log) in (1..).map(NodeId).zip(logs) {
-        known.connect(node, true);
+        known.connect(node);
         known.record(node, SHARD, Some((*log).clone()));
     }
     known
@@ -48,10 +48,8 @@ fn only_a_continuation_of_its_history_deletes_or_replaces_a_replica() {
         assert!(!admits(RESTORED) && !admits(SNAPSHOT), "{envelope:?}");
 
         let mut silent = known(1, &[&own]);
-        silent.connect(NodeId(2), true);
+        silent.connect(NodeId(2));
         assert!(!silent.admits(&own, &envelope), "the summary has not arrived");
-        silent.connect(NodeId(2), false);
-        assert!(silent.admits(&own, &envelope), "an older program sends none");
     }
 }
 
@@ -108,7 +106,7 @@ fn the_nodes_of_a_restored_group_heal_one_after_the_other() {
     };
     assert_eq!([1, 2, 3].map(|me| at(me).can_spare_this_node()), [true, false, false]);
     let mut second = at(2);
-    second.connect(NodeId(1), true);
+    second.connect(NodeId(1));
     assert!(!second.can_spare_this_node(), "n1 is still empty");
     second.record(NodeId(1), ShardId(2), Some(log(REAL, &[1, 2, 3], 0)));
     assert!(second.can_spare_this_node());

@@ -151,6 +151,7 @@ impl LoadStep {
     }
 
     /// Returns the size of the keys, values and names in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         if let LoadStep::Read(range) = self {
             return range.start.len() + range.end.len();
@@ -168,6 +169,7 @@ fn is_of_cluster(start: &[u8], end: Option<&[u8]>) -> bool {
 
 impl Op {
     /// Whether a store executes the operation during a load. The cluster must go on working.
+    #[doc(hidden)]
     pub fn passes_load(&self) -> bool {
         matches!(self, Op::LoadStatus) || is_of_cluster(self.key(), self.bounds().map(|(_, end)| &end[..]))
     }
@@ -175,6 +177,7 @@ impl Op {
 
 impl Command {
     /// Whether a store executes the command during a load.
+    #[doc(hidden)]
     pub fn passes_load(&self) -> bool {
         match self {
             Command::Do(_) | Command::Txn(_) => {

@@ -409,6 +409,7 @@ impl Op {
     }
 
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         if let Op::Txn(txn) = self {
             return txn.payload();
@@ -558,6 +559,7 @@ impl Compare {
     }
 
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         let value = if let Target::Value(value) = &self.target { value.len() } else { 0 };
         self.key.len() + self.range_end.len() + value
@@ -613,6 +615,7 @@ impl Txn {
     }
 
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         let of_ops = |ops: &[Op]| ops.iter().map(Op::payload).sum::<usize>();
         self.compare.iter().map(Compare::payload).sum::<usize>() + of_ops(&self.then) + of_ops(&self.or_else)
@@ -808,12 +811,14 @@ impl Command {
     }
 
     /// Whether the command contains an append, so that a value can exceed the size of the values in the command.
+    #[doc(hidden)]
     pub fn appends(&self) -> bool {
         self.ops().any(Op::appends)
             || self.step().and_then(Step::txn).is_some_and(|txn| txn.ops().any(Op::appends))
     }
 
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         match self {
             Command::Do(op) => op.payload(),
@@ -852,7 +857,7 @@ pub struct LogCommand {
     #[serde(default)]
     pub max_value_bytes: Option<u64>,
     /// The name of the user, who owns the lease that the command grants, and cannot use those of others. It is empty
-    /// for administrators and nodes, which can use all leases. `None` below level [`OWNERS`](features::OWNERS).
+    /// for administrators and nodes, which can use all leases. `None` below level `OWNERS`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }

@@ -58,6 +58,7 @@ impl Event {
     }
 
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         self.record.payload() + self.previous.as_ref().map_or(0, Record::payload)
     }
@@ -214,6 +215,7 @@ pub enum OpResult {
 
 impl OpResult {
     /// Returns the size of the keys and values in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         match self {
             OpResult::Record(record) => record.as_ref().map_or(0, Record::payload),
@@ -242,6 +244,7 @@ impl OpResult {
 
     /// Whether the command has certainly changed nothing. An increment returns a record, as a get does, but its value
     /// is short.
+    #[doc(hidden)]
     pub fn is_of_reads(&self) -> bool {
         match self {
             OpResult::Record(record) => {
@@ -258,6 +261,7 @@ impl OpResult {
     }
 
     /// Shortens the remaining time to live of the records and leases of a read.
+    #[doc(hidden)]
     pub fn age_by(&mut self, elapsed_ms: u64) {
         let age_record = |record: &mut Record| {
             if let Lifetime::Ttl(ttl_ms) = &mut record.lifetime {
@@ -306,6 +310,7 @@ impl OpResult {
 
 impl Record {
     /// Returns the size of the key and value in bytes.
+    #[doc(hidden)]
     pub fn payload(&self) -> usize {
         self.key.len() + self.value.len()
     }
@@ -346,7 +351,7 @@ pub enum KvError {
     #[error("the lease has expired")]
     LeaseExpired,
     /// Keys that must be in one shard are not: those of a nested transaction, or of any transaction below feature level
-    /// [`TRANSACTIONS`](crate::features::TRANSACTIONS).
+    /// `TRANSACTIONS`.
     #[error(
         "the keys {} and {} are in different shards, which a transaction allows only if it is not nested and the \
          cluster uses feature level 8; give them a common part in braces, such as {{user7}}",

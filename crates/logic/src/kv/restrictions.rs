@@ -27,7 +27,7 @@ pub const RIGHTS_HAVE_CHANGED: &str = "requests while a change of users or roles
 #[serde(deny_unknown_fields)]
 pub struct Restrictions {
     /// The prefixes that the user may write. It may use a lease only if they cover all keys of the lease. Below level
-    /// [`features::VISITORS`], the owner of the lease is exempt. `None`: the keys are not checked.
+    /// `VISITORS`, the owner of the lease is exempt. `None`: the keys are not checked.
     pub writable: Option<BTreeSet<String>>,
     /// Whether the command fails if it makes the records larger, because the store is full.
     pub no_growth: bool,

@@ -62,6 +62,7 @@ impl Sharding {
     ///
     /// # Errors
     /// If a nested transaction concerns several shards, or a lease belongs to another shard than its key.
+    #[doc(hidden)]
     pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
         match (self.only_shard_of(command), command.txn()) {
             (Err(KvError::CrossSlot { .. } | KvError::Malformed(_)), Some(txn)) => {
@@ -171,6 +172,7 @@ impl Sharding {
     }
 
     /// Returns the shard of a read, or `None` if it concerns all shards.
+    #[doc(hidden)]
     pub fn shard_of_read(self, op: &Op) -> Option<ShardId> {
         match op {
             Op::Lease { lease, .. } => Some(lease.shard),

@@ -59,7 +59,7 @@ pub struct BucketOutput {
 impl BucketOutput {
     /// Returns the output of a planned job, if it is in a store. It sends no request.
     pub fn of(job: &Job) -> Option<Self> {
-        let is_published_by_client = job.options().is_ok_and(|options| options.replaces_objects);
+        let is_published_by_client = job.options.replaces_objects;
         Some(Self { variables: StoreVariables::of(job), is_published_by_client, ..Self::at(&job.output)? })
     }
 

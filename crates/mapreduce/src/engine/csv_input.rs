@@ -22,10 +22,10 @@ pub(super) fn ranges(
     control: &Control,
 ) -> Result<Vec<FileRange>, String> {
     let files = files.iter().cloned().map(FileRange::from);
-    let JobOptions { csv_split: Some(mut rules), encoding, .. } = job.options()? else {
+    let Some(mut rules) = job.options.csv_split.clone() else {
         return Ok(files.collect());
     };
-    let options = JobOptions { encoding, cr_ends_lines: true, ..JobOptions::default() };
+    let options = JobOptions { encoding: job.options.encoding, cr_ends_lines: true, ..JobOptions::default() };
     let lines = LineRules::new(&options, job.limits.max_record_bytes.saturating_mul(MAX_CHARACTER_BYTES));
     let mut ranges = Vec::new();
     for file in files {
@@ -35,7 +35,7 @@ pub(super) fn ranges(
             rules.files.insert(file.file, division);
         }
     }
-    job.add_options(JobOptions { csv_split: Some(rules), ..JobOptions::default() });
+    job.options.csv_split = Some(rules);
     Ok(ranges)
 }
 

@@ -227,7 +227,7 @@ fn directories(
     scratch: &Path,
     cancel: &AtomicBool,
 ) -> Result<Directories, JobFailure> {
-    let options = job.options().map_err(JobFailure::Refused)?;
+    let options = &job.options;
     if !options.archives.is_empty() {
         let unpacked = files.unpack(&options.archives, scratch, &|| check(cancel));
         unpacked.map_err(|failure| match failure.cause {

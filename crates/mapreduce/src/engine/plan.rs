@@ -21,7 +21,7 @@ use crate::logic::key_fields::Order;
 use crate::logic::options::{JobOptions, KEY_VARIANT};
 use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::problems::FileProblems;
-use crate::logic::split::{self, Compression, FileRange, Format, InputFile, Split, is_url};
+use crate::logic::split::{self, Compression, FileRange, InputFile, Split, is_url};
 use crate::logic::stores::StoreVariables;
 
 /// The maximum number of places at which the input is sampled.
@@ -59,7 +59,7 @@ pub fn plan(
     control: &Control,
 ) -> Result<Plan, String> {
     job.check()?;
-    let whole_bytes = job.options()?.whole_bytes;
+    let whole_bytes = job.options.whole_bytes;
     if is_url(&job.output.directory) {
         job.output.shared.get_or_insert_with(|| fastrand::u64(..));
     }
@@ -76,9 +76,8 @@ pub fn plan(
         found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
     }
     let Found { files, skipped, has_new_formats } = found;
-    let has_codec_blocks = files.iter().any(|file| Format::is_named_as_blocks(&file.path));
-    job.add_options(JobOptions { has_new_formats, has_codec_blocks, ..JobOptions::default() });
-    let options = job.options()?;
+    job.options.has_new_formats = has_new_formats;
+    let options = job.options.clone();
     // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
     let for_slots = match options.streaming {
         Some(_) if job.reducers == Some(0) => u32::MAX,
@@ -110,7 +109,7 @@ pub fn plan(
         ));
     }
     if options.streaming.is_some() && !options.combines_files {
-        job.add_options(JobOptions { mappers: count_mappers(&splits), ..JobOptions::default() });
+        job.options.mappers = count_mappers(&splits);
     }
     let reducers = job.reducers.unwrap_or_else(|| split::reducers(bytes, slots));
     let maps = u32::try_from(splits.len()).expect("at most MAX_SPLITS");
@@ -155,7 +154,7 @@ fn count_mappers(splits: &[Split]) -> Vec<(u32, u32)> {
 
 /// Refuses a job that must read all its input, if it would skip files.
 fn check_skipped(job: &Job, FileProblems { count, first }: &FileProblems) -> Result<(), String> {
-    let options = job.options()?;
+    let options = &job.options;
     if *count == 0 || !(options.strict_input || options.streaming.is_some()) {
         return Ok(());
     }
@@ -540,7 +539,7 @@ mod tests {
             let mut job = Job::new("sampled", inputs, Function::command("cat"), pairs, "out");
             (job.reducers, job.partitioning) = (Some(2), Partitioning::Range);
             (job.limits.split_bytes, job.limits.task_timeout_ms) = (Some(lines.len() as u64), 600_000);
-            job.add_options(JobOptions { whole_files, ..JobOptions::default() });
+            job.options.whole_files |= whole_files;
             let plan = plan("1".into(), job, 1, &Functions::builtin(), &Control::default()).expect("planned");
             let border = String::from_utf8_lossy(boundaries_of(&plan)[0]).into_owned();
             assert!(("1400".."1600").contains(&border.as_str()), "{name} {copies} {whole_files}: {border}");

@@ -63,7 +63,7 @@ impl<'a> RunningTask<'a> {
         control: &'a Control,
     ) -> Result<Self, TaskFailure> {
         let Task { setup, attempt, worker } = task.clone();
-        let options = setup.job.options().map_err(TaskFailure::permanent)?;
+        let options = setup.job.options.clone();
         let order = Order::of(&setup.job, &options);
         control.stores.get_or_init(|| StoreVariables::of(&setup.job));
         let has_combiner_failed = AtomicBool::new(false);

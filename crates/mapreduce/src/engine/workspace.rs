@@ -172,8 +172,8 @@ impl Layout {
 
 /// Returns the inputs of a job, which may be patterns, and the directory for HDFS.
 fn data_paths(job: &Job) -> Vec<PathBuf> {
-    let root = job.options().ok().and_then(|options| options.streaming?.root);
-    job.inputs.iter().chain(&root).filter_map(|path| std::path::absolute(path).ok()).collect()
+    let root = job.options.streaming.as_ref().and_then(|rules| rules.root.as_ref());
+    job.inputs.iter().chain(root).filter_map(|path| std::path::absolute(path).ok()).collect()
 }
 
 /// Returns the target for the copy at `path` of a link. If it leads into the caller's directory, it leads to the copy.

@@ -1,18 +1,22 @@
 //! Converts between the types that are stored and sent, and those that the engine uses.
 //!
-//! A [`Job`] carries its [`JobOptions`] as variables of its environment, and a [`Report`] carries the feature level of
-//! a worker among its job IDs. Nodes of all releases store and pass on both. No other module knows these encodings.
+//! A stored [`Job`] carries its [`JobOptions`] as variables of its environment, and a [`Report`] carries the feature
+//! level of a worker among its job IDs. Stored jobs and nodes of 0.8.0 have these forms. No other module knows them.
 
-use super::job::{Attempt, Job, Phase, Setup};
+use serde::{Deserialize, Serialize};
+
+use super::job::{Attempt, Fields, Function, Job, Limits, Output, Phase, Setup};
 use super::key_fields::KeyFields;
 use super::options::JobOptions;
+use super::order::KeyOrder;
+use super::partition::Partitioning;
 use super::record::JobId;
 use super::report::{Report, WorkerReport};
 use super::shipped::Archive;
-use super::split::{Split, is_url};
-use quorate_logic::features::{FIRST, HADOOP_OPTIONS, JOB_OPTIONS, LINEAGES, Level};
+use super::split::Split;
+use quorate_logic::features::{FIRST, Level};
 
-/// The start of the variables that need at least the feature level [`JOB_OPTIONS`]. Commands do not get them.
+/// The start of the variables that carry options, apart from the next three.
 const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
 
 const ALWAYS_SEPARATOR: &str = "QUORATE_MR_ALWAYS_SEPARATOR";
@@ -28,7 +32,6 @@ const COMPRESS_OUTPUT: &str = "QUORATE_MR_OPTION_COMPRESS_OUTPUT";
 const WHOLE_FILES: &str = "QUORATE_MR_OPTION_WHOLE_FILES";
 const STREAMING: &str = "QUORATE_MR_OPTION_STREAMING";
 const NEW_FORMATS: &str = "QUORATE_MR_OPTION_NEW_FORMATS";
-const CODEC_BLOCKS: &str = "QUORATE_MR_OPTION_SNAPPY_OR_LZ4";
 const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
 const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
 const FRAMED_INPUT: &str = "QUORATE_MR_OPTION_FRAMED_INPUT";
@@ -41,28 +44,69 @@ const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
 const MAPPERS: &str = "QUORATE_MR_OPTION_MAPPERS";
 const LOG_DIRECTORY: &str = "QUORATE_MR_OPTION_LOG_DIRECTORY";
 
-/// The options that need the feature level `HADOOP_OPTIONS`.
-const OF_LEVEL_7: [&str; 5] = [CODEC_BLOCKS, RECORD_DELIMITER, COMBINE_FILES, HADOOP_COMBINER, ARCHIVES];
-/// The feature level of the first workers that read parts of CSV files.
-const SPLIT_CSV_LEVEL: Level = LINEAGES;
-/// The feature level of the first coordinators that limit the bad records of a job.
-const SKIP_BAD_RECORDS_LEVEL: Level = quorate_logic::features::TERM_NUMBERS;
-
-/// The feature level of the first workers that write to object stores.
-const BUCKET_OUTPUT_LEVEL: Level = 13;
-
 /// The value of a variable for an option that is on.
 const ON: &str = "1";
 
 /// In [`Report::knows`], this number plus the feature level. No job has such an ID.
 const LEVEL_MARK: u64 = 1 << 63;
 
-impl Job {
-    /// Returns the options of the job, or an error for the user if one is invalid, as that of a later release may be.
-    #[doc(hidden)]
-    pub fn options(&self) -> Result<JobOptions, String> {
+/// Whether a variable of a stored job carries an option.
+pub(super) fn is_option(name: &str) -> bool {
+    name.starts_with(OPTION_PREFIX) || [ALWAYS_SEPARATOR, WORKER_DIRECTORY, STRICT_INPUT].contains(&name)
+}
+
+/// Defines the stored form of a job, which has these fields in this order, and no options.
+macro_rules! stored_job {
+    ($($field:ident: $type:ty,)*) => {
+        #[derive(Serialize, Deserialize)]
+        #[serde(rename = "Job")]
+        pub(super) struct StoredJob {
+            $($field: $type,)*
+        }
+
+        impl From<Job> for StoredJob {
+            fn from(mut job: Job) -> StoredJob {
+                job.environment.extend(std::mem::take(&mut job.options).into_variables());
+                let Job { $($field,)* options: _ } = job;
+                StoredJob { $($field,)* }
+            }
+        }
+
+        impl TryFrom<StoredJob> for Job {
+            type Error = String;
+
+            fn try_from(mut stored: StoredJob) -> Result<Job, String> {
+                let options = JobOptions::of_variables(&stored.environment)?;
+                stored.environment.retain(|(name, _)| !is_option(name));
+                Ok(Job { $($field: stored.$field,)* options })
+            }
+        }
+    };
+}
+
+stored_job! {
+    name: String,
+    inputs: Vec<String>,
+    exclude: Vec<String>,
+    allow_damaged: bool,
+    mapper: Function,
+    combiner: Option<Function>,
+    reducer: Function,
+    order: KeyOrder,
+    partitioning: Partitioning,
+    reducers: Option<u32>,
+    output: Output,
+    environment: Vec<(String, String)>,
+    files: Vec<String>,
+    fields: Fields,
+    compress: bool,
+    limits: Limits,
+}
+
+impl JobOptions {
+    fn of_variables(variables: &[(String, String)]) -> Result<JobOptions, String> {
         let value = |name: &str| {
-            self.environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.as_str())
+            variables.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.as_str())
         };
         let streaming = value(STREAMING).map(serde_json::from_str).transpose();
         let mappers = value(MAPPERS).map(serde_json::from_str).transpose();
@@ -84,7 +128,6 @@ impl Job {
                 .map_err(|error| format!("the job has invalid rules for Hadoop Streaming: {error}"))?,
             has_new_formats: value(NEW_FORMATS) == Some(ON),
             strict_input: value(STRICT_INPUT).is_some(),
-            has_codec_blocks: value(CODEC_BLOCKS) == Some(ON),
             record_delimiter: value(RECORD_DELIMITER).filter(|text| !text.is_empty()).map(str::to_owned),
             combines_files: value(COMBINE_FILES) == Some(ON),
             framed_input: value(FRAMED_INPUT) == Some(ON),
@@ -101,9 +144,8 @@ impl Job {
         })
     }
 
-    /// Sets the options that differ from their defaults. The job keeps its other options.
-    #[doc(hidden)]
-    pub fn add_options(&mut self, options: JobOptions) {
+    /// Returns the variables of the options that differ from their defaults.
+    fn into_variables(self) -> impl Iterator<Item = (String, String)> {
         // A new field does not compile until it is encoded.
         let JobOptions {
             always_separator,
@@ -119,7 +161,6 @@ impl Job {
             streaming,
             has_new_formats,
             strict_input,
-            has_codec_blocks,
             record_delimiter,
             combines_files,
             framed_input,
@@ -131,12 +172,12 @@ impl Job {
             isolated,
             mappers,
             log_directory,
-        } = options;
+        } = self;
         let mappers = (!mappers.is_empty()).then(|| serde_json::json!(mappers).to_string());
         let archives = (!archives.is_empty()).then(|| serde_json::json!(archives).to_string());
         let flag = |is_on: bool| is_on.then(|| ON.to_owned());
         let json = |rules| serde_json::to_string(&rules).expect("plain data can be written");
-        for (name, value) in [
+        let variables = [
             (ALWAYS_SEPARATOR, flag(always_separator)),
             (WORKER_DIRECTORY, flag(worker_directory)),
             (REPLACES_OBJECTS, flag(replaces_objects)),
@@ -150,7 +191,6 @@ impl Job {
             (STREAMING, streaming.map(json)),
             (NEW_FORMATS, flag(has_new_formats)),
             (STRICT_INPUT, flag(strict_input)),
-            (CODEC_BLOCKS, flag(has_codec_blocks)),
             (RECORD_DELIMITER, record_delimiter),
             (COMBINE_FILES, flag(combines_files)),
             (FRAMED_INPUT, flag(framed_input)),
@@ -162,52 +202,8 @@ impl Job {
             (ISOLATED, flag(isolated)),
             (MAPPERS, mappers),
             (LOG_DIRECTORY, log_directory),
-        ] {
-            if let Some(value) = value {
-                self.environment.retain(|(variable, _)| variable != name);
-                self.environment.push((name.to_owned(), value));
-            }
-        }
-    }
-
-    /// Returns the variables for commands.
-    pub(crate) fn variables(&self) -> impl Iterator<Item = &(String, String)> {
-        self.environment.iter().filter(|(variable, _)| !variable.starts_with(OPTION_PREFIX))
-    }
-
-    /// Returns the names and levels of the options that need one, including those that this release does not know.
-    fn option_levels(&self) -> impl Iterator<Item = (&str, Level)> {
-        let options = self.environment.iter().filter_map(|(variable, _)| {
-            let level = match variable.as_str() {
-                SPLIT_CSV => SPLIT_CSV_LEVEL,
-                SKIP_BAD_RECORDS => SKIP_BAD_RECORDS_LEVEL,
-                name if OF_LEVEL_7.contains(&name) => HADOOP_OPTIONS,
-                _ => JOB_OPTIONS,
-            };
-            Some((variable.strip_prefix(OPTION_PREFIX)?, level))
-        });
-        options.chain(is_url(&self.output.directory).then_some(("output in a bucket", BUCKET_OUTPUT_LEVEL)))
-    }
-
-    /// Returns the feature level that the cluster and the workers of the job need.
-    #[doc(hidden)]
-    pub fn level(&self) -> Level {
-        self.option_levels().map(|(_, level)| level).max().unwrap_or(FIRST)
-    }
-
-    /// Checks that a cluster that uses this feature level runs the job correctly. The error is for the user.
-    #[doc(hidden)]
-    pub fn check_level(&self, used: Level) -> Result<(), String> {
-        if used >= self.level() {
-            return Ok(());
-        }
-        let names = self.option_levels().filter(|(_, level)| *level > used).map(|(name, _)| name);
-        let names = names.collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
-        Err(format!(
-            "the job has options that nodes of earlier releases would ignore ({names}): it needs feature level {}, but \
-             the cluster uses {used}; upgrade all nodes, or run the job on this machine",
-            self.level()
-        ))
+        ];
+        variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
 }
 
@@ -268,7 +264,6 @@ impl Setup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::job::Function;
     use crate::logic::naming::Codec;
     use crate::logic::record::{WorkerId, WorkerIncarnation};
     use crate::logic::streaming::{Cut, Hash, RecordKey, Streaming};
@@ -325,43 +320,26 @@ mod tests {
             (JobOptions { has_new_formats: true, ..none() }, "OPTION_NEW_FORMATS", "1"),
         ] {
             let released = job(&[("A", "b"), (&format!("QUORATE_MR_{name}"), value)]);
-            assert_eq!(released.options().as_ref(), Ok(&options));
-            let mut built = job(&[("A", "b")]);
-            built.add_options(options.clone());
-            built.add_options(options);
-            assert_eq!(built, released);
-            let expected = if name.starts_with("OPTION_") { (JOB_OPTIONS, 1) } else { (FIRST, 2) };
-            assert_eq!((built.level(), built.variables().count()), expected, "{name}");
+            let built = Job { options, ..job(&[("A", "b")]) };
+            assert_eq!(serde_json::json!(built), serde_json::json!(released), "{name}");
+            assert_eq!(stored_and_read(&released).expect("it is valid"), built);
+            assert!(released.check().is_err_and(|error| error.contains("is reserved")), "{name}");
         }
     }
 
+    fn stored_and_read(job: &Job) -> serde_json::Result<Job> {
+        serde_json::from_value(serde_json::json!(job))
+    }
+
     #[test]
-    fn unknown_options_are_kept_and_invalid_ones_are_refused() {
-        let mut later = job(&[("QUORATE_MR_OPTION_LATER", "x")]);
-        assert_eq!((later.options(), later.level()), (Ok(JobOptions::default()), JOB_OPTIONS));
-        later.repeat_header();
-        assert!(later.check_level(FIRST).is_err_and(|error| error.contains("(later, header)")));
+    fn unknown_options_are_dropped_and_invalid_ones_are_refused() {
+        let released = job(&[("QUORATE_MR_OPTION_SNAPPY_OR_LZ4", "1")]);
+        assert_eq!(stored_and_read(&released).expect("it is valid"), job(&[]));
         for name in
             [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES, MAPPERS, SPLIT_CSV]
         {
-            assert!(job(&[(name, "later")]).check().is_err(), "{name}");
+            assert!(stored_and_read(&job(&[(name, "later")])).is_err(), "{name}");
         }
-    }
-
-    #[test]
-    fn parts_of_csv_files_need_workers_that_know_them() {
-        let mut job = job(&[]);
-        job.add_options(JobOptions { csv_split: Some(Default::default()), ..JobOptions::default() });
-        assert!(job.check_level(11).is_err_and(|error| error.contains("(split csv)")));
-        assert_eq!(job.check_level(12), Ok(()));
-    }
-
-    #[test]
-    fn a_limit_for_bad_records_needs_coordinators_that_know_it() {
-        let mut job = job(&[]);
-        job.add_options(JobOptions { max_bad_records: Some(3), ..JobOptions::default() });
-        assert!(job.check_level(12).is_err_and(|error| error.contains("(skip bad records)")));
-        assert_eq!(job.check_level(13), Ok(()));
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::carriers::{StoredJob, is_option};
+use super::options::JobOptions;
 use super::order::KeyOrder;
 use super::partition::{Partitioner, Partitioning};
 use super::problems::FileProblems;
@@ -20,7 +22,10 @@ pub const MAX_REDUCERS: u32 = 10_000;
 pub const SUCCESS: &str = "_SUCCESS";
 
 /// A job as the user describes it. Serializable, so that it can be stored and sent to workers.
+///
+/// It may gain fields, so begin with [`Job::new`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "StoredJob", into = "StoredJob")]
 pub struct Job {
     /// A name for the user, which commands also get. It need not be unique.
     pub name: String,
@@ -57,6 +62,9 @@ pub struct Job {
     pub compress: bool,
     /// Limits for its tasks.
     pub limits: Limits,
+    /// What the methods of the job, and the commands of Quorate, have set.
+    #[doc(hidden)]
+    pub options: JobOptions,
 }
 
 impl Job {
@@ -86,6 +94,7 @@ impl Job {
             fields: Fields::default(),
             compress: false,
             limits: Limits::default(),
+            options: JobOptions::default(),
         }
     }
 
@@ -129,7 +138,12 @@ impl Job {
         {
             return Err(format!("{reducers} reducers are not possible; choose at most {MAX_REDUCERS}"));
         }
-        let options = self.options()?;
+        if let Some((name, _)) = self.environment.iter().find(|(name, _)| is_option(name)) {
+            return Err(format!(
+                "the variable {name} is reserved for the options of a job; choose another name"
+            ));
+        }
+        let options = &self.options;
         if options.partition_keys.is_some() && self.partitioning != Partitioning::Hash {
             return Err("the job has two ways to select the reducer of a key; leave out one".into());
         }
@@ -245,6 +259,7 @@ pub enum Form {
 
 impl Form {
     /// Returns the name of the output file of a task.
+    #[doc(hidden)]
     pub fn file_name(self, TaskId { phase, index }: TaskId) -> String {
         match (self, phase) {
             (Self::Parts, Phase::Reduce) => format!("part-r-{index:05}"),
@@ -428,6 +443,7 @@ pub enum Phase {
 
 impl Phase {
     /// All phases, in order.
+    #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::Map, Self::Reduce, Self::Commit];
 }
 

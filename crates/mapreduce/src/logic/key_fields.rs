@@ -150,14 +150,12 @@ impl Job {
     /// Sorts keys by these parts, like `LC_ALL=C sort -t SEPARATOR -k FIELD...`. A part without an order of its own has
     /// that of [`Job::order`]. Keys with equal parts are in the order of their bytes, which `order.reverse` reverses.
     pub fn sort_by_fields(&mut self, separator: &str, fields: &[KeyField]) {
-        let sort_keys = Some(KeyFields::new(separator, fields));
-        self.add_options(JobOptions { sort_keys, ..JobOptions::default() });
+        self.options.sort_keys = Some(KeyFields::new(separator, fields));
     }
 
     /// Sends keys in which these parts are equal to the same reducer. [`Job::partitioning`] must be the default.
     pub fn partition_by_fields(&mut self, separator: &str, fields: &[KeyField]) {
-        let partition_keys = Some(KeyFields::new(separator, fields));
-        self.add_options(JobOptions { partition_keys, ..JobOptions::default() });
+        self.options.partition_keys = Some(KeyFields::new(separator, fields));
     }
 }
 

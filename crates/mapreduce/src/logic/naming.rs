@@ -83,14 +83,13 @@ impl From<Form> for Naming {
 impl Job {
     /// Compresses the files of the output. Their names get the suffix of the format.
     pub fn compress_output(&mut self, codec: Codec) {
-        self.add_options(JobOptions { codec: Some(codec), ..JobOptions::default() });
+        self.options.codec = Some(codec);
     }
 
     /// Returns how the files of the output are named.
     #[doc(hidden)]
     pub fn naming(&self) -> Naming {
-        // A job with invalid options has no output.
-        self.options().unwrap_or_default().naming(self.output.form)
+        self.options.naming(self.output.form)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The options of a job that are not among the fields of `Job`.
+//! The options of a job that programs set through the methods of `Job`, or not at all.
 
 use super::csv_split::CsvSplit;
 use super::key_fields::KeyFields;
@@ -15,9 +15,7 @@ pub const EARLIER_LOG: &str = "earlier";
 /// In a job with `framed_input`, keys that are equal up to this byte go to the same reducer.
 pub const KEY_VARIANT: u8 = 0;
 
-/// The options of a job. `Job::options` returns them, and `Job::add_options` sets them.
-///
-/// Programs build a `Job` from its fields, so it cannot get any more. A new option is a field here.
+/// The options of a job. `carriers` encodes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobOptions {
     /// Combiners and reducers read the separator after each key, also after one without a value.
@@ -46,8 +44,6 @@ pub struct JobOptions {
     pub has_new_formats: bool,
     /// The planner refuses the job if it would skip a file.
     pub strict_input: bool,
-    /// The planner found Hadoop's Snappy or LZ4, which workers below feature level 7 cannot read.
-    pub has_codec_blocks: bool,
     /// Ends the records of the input, instead of the line ends. Files are then read as bytes, whatever their encoding.
     pub record_delimiter: Option<String>,
     /// One process of a mapper command reads all files of a split, and splits are filled up to their size.

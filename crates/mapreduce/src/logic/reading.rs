@@ -1,7 +1,6 @@
 //! The options of a job for reading its input, and the counters of input that it may have misread.
 
 use super::job::Job;
-use super::options::JobOptions;
 use super::text::Encoding;
 
 /// Counts the lines in which a built-in mapper, or a job of functions, found bytes that are not UTF-8.
@@ -40,21 +39,21 @@ pub(crate) fn is_header(first: &[u8], row: &[u8], is_tsv: bool) -> bool {
 impl Job {
     /// Gives the mapper of each part of a divided file the first line of the file before its own lines.
     pub fn repeat_header(&mut self) {
-        self.add_options(JobOptions { header: true, ..JobOptions::default() });
+        self.options.header = true;
     }
 
     /// Lets one mapper read each file from its start to its end, for records that span lines.
     pub fn keep_files_whole(&mut self) {
-        self.add_options(JobOptions { whole_files: true, ..JobOptions::default() });
+        self.options.whole_files = true;
     }
 
     /// Lets a CR end a line also if no LF follows, in the input and in the output of commands.
     pub fn end_lines_at_cr(&mut self) {
-        self.add_options(JobOptions { cr_ends_lines: true, ..JobOptions::default() });
+        self.options.cr_ends_lines = true;
     }
 
     /// Sets the encoding of the input files that have no byte order mark. Mappers get their lines in UTF-8.
     pub fn set_input_encoding(&mut self, encoding: Encoding) {
-        self.add_options(JobOptions { encoding: Some(encoding), ..JobOptions::default() });
+        self.options.encoding = Some(encoding);
     }
 }

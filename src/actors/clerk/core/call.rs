@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::cluster::CatalogChange;
-use crate::logic::features::{
-    BACKUP_DATES, CATALOG, CLIENTS, FIRST, FITNESS, HEALING, HISTORY, Level, TRANSACTIONS,
-};
+use crate::logic::features::{Level, OLDEST};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::limits::check_depth;
 use crate::logic::kv::op::{Command, KvError, LeaseId, Op, Stamp, Txn};
@@ -119,17 +116,7 @@ impl Action {
         match self {
             Action::Write(command) => command.level(),
             Action::Read { op, .. } => op.level(),
-            Action::Admin { request, .. } => match request {
-                AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
-                AdminRequest::ChangeCatalog { change: CatalogChange::AvoidLeader { .. }, .. } => FITNESS,
-                AdminRequest::ChangeCatalog { change: CatalogChange::NoteBackup { .. }, .. } => BACKUP_DATES,
-                AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => CATALOG,
-                AdminRequest::HoldCopies { .. } => TRANSACTIONS,
-                AdminRequest::Replicas { .. } | AdminRequest::Integrity | AdminRequest::Usage => HEALING,
-                AdminRequest::Clients => CLIENTS,
-                _ => FIRST,
-            },
-            Action::MapReduce(_) => FIRST,
+            Action::Admin { .. } | Action::MapReduce(_) => OLDEST,
         }
     }
 

@@ -153,11 +153,6 @@ impl Endpoints {
         self.table.get(&id).map(|e| e.level).filter(|level| (1..needed).contains(level))
     }
 
-    /// Whether the node at this address has reported that it supports `level`.
-    pub(super) fn supports(&self, id: EndpointId, level: Level) -> bool {
-        self.table.get(&id).is_some_and(|e| e.level >= level)
-    }
-
     /// Records a response of the endpoint.
     pub(super) fn heard(&mut self, id: EndpointId, now: Duration) {
         if let Some(endpoint) = self.table.get_mut(&id) {

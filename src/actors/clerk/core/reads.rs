@@ -7,7 +7,6 @@ use super::endpoints::EndpointId;
 use super::pending::{State, request_id};
 use super::state::{Clerk, Output};
 use super::{Call, ClerkError};
-use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Op;
 use crate::messages::admin::AdminRequest;
@@ -29,7 +28,7 @@ impl Clerk {
         let endpoints = &self.endpoints;
         // If no replica has capacity, the read joins the queue for the leader. That queue keeps reads and writes in
         // order, so neither can starve the other.
-        let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICA_READS) && endpoints.has_capacity(*to);
+        let is_able = |to: &EndpointId| endpoints.has_capacity(*to);
         if let Some(node) = preferred {
             return endpoints.of_node(node).filter(is_able);
         }
@@ -144,7 +143,6 @@ impl Clerk {
     pub(super) fn cancel(&self, serial: u64, out: &mut Output) {
         if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_scan())
             && let State::Sent { to, .. } = pending.state
-            && self.endpoints.supports(to, REPLICA_READS)
         {
             out.cancel.push((to, request_id(serial, pending.attempts)));
         }

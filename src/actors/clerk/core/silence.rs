@@ -15,7 +15,6 @@ use super::call::Destination;
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
 use super::state::{Clerk, Output};
-use crate::logic::features::HEALING;
 use crate::logic::ids::ShardId;
 use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
@@ -64,7 +63,6 @@ impl Clerk {
         let timeout = self.options.attempt_timeout;
         let recently = self.now.saturating_sub(timeout);
         let still_leads = is_for_store_of_leader(&pending.action)
-            && self.endpoints.supports(to, HEALING)
             && pending.grace < timeout.saturating_mul(GRACE_TIMEOUTS)
             && self.shards.get(&pending.shard).is_some_and(|shard| shard.route.heard_since(to, recently));
         if !still_leads && !self.endpoints.has_transferred_since(to, recently) {
@@ -83,7 +81,6 @@ impl Clerk {
         for pending in self.pending.values() {
             if let State::Sent { to, at } = pending.state
                 && is_for_store_of_leader(&pending.action)
-                && self.endpoints.supports(to, HEALING)
             {
                 let since = self.endpoints.silent_since(to, at + pending.server_wait);
                 let first = owing.entry(pending.shard).or_insert((since, to));
@@ -100,8 +97,7 @@ impl Clerk {
                 continue;
             }
             *inquiry = Some(Inquiry { silent, next_at, has_followed_hint: false });
-            let is_able = |to: &EndpointId| *to != silent && self.endpoints.supports(*to, HEALING);
-            let other = self.rng.choice(Vec::from_iter(self.endpoints.up().filter(is_able)));
+            let other = self.rng.choice(Vec::from_iter(self.endpoints.up().filter(|to| *to != silent)));
             ask(shard, other.unwrap_or(silent), out);
             if other.is_some() && self.endpoints.begin_test(silent, since, self.now) {
                 ask(shard, silent, out);
@@ -152,7 +148,6 @@ impl Clerk {
         match result {
             Err(ServerError::NotLeader { leader: Some(node) }) => {
                 if let Some(named) = self.endpoints.of_node(node)
-                    && self.endpoints.supports(named, HEALING)
                     && !std::mem::replace(&mut inquiry.has_followed_hint, true)
                 {
                     ask(id, named, out);

@@ -63,8 +63,13 @@ impl FakeCluster {
         tokio::task::spawn_local(listener.accept_all(move |accepted| {
             let (cluster, nodes, settings) = (cluster.clone(), nodes.clone(), settings.clone());
             tokio::task::spawn_local(async move {
-                let me =
-                    Identity { cluster: "fake".into(), node: NodeId(node), store: node, shards: 1, level: 1 };
+                let me = Identity {
+                    cluster: "fake".into(),
+                    node: NodeId(node),
+                    store: node,
+                    shards: 1,
+                    level: crate::logic::features::NEWEST,
+                };
                 let router = Router::new(me, nodes);
                 let opened =
                     accept_arrival(accepted.arrival, None, &router, &settings, &LogLimiter::default(), None)
@@ -121,7 +126,7 @@ fn admin(node: u64, request: &AdminRequest) -> Result<Answer, ServerError> {
     let reply = match request {
         AdminRequest::Status => AdminReply::Status(NodeStatus {
             node: NodeId(node),
-            level: 1,
+            level: crate::logic::features::NEWEST,
             version: "fake".into(),
             uptime_ms: 1,
             restarts: 0,

@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Task;
 use crate::logic::cluster::{CatalogError, ClusterMap};
-use crate::logic::features::{CATALOG, RIGHTS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
@@ -40,18 +39,13 @@ impl Task {
 
     /// Waits until the connected nodes have a map.
     pub(super) async fn tell_nodes(&self, map: &ClusterMap) {
-        if map.level >= CATALOG {
-            let mut responses = self.router.ask_connected(AdminRequest::AwaitMap { number: map.number });
-            let _ = timeout(NODES_TIMEOUT, async { while responses.recv().await.is_some() {} }).await;
-        }
+        let mut responses = self.router.ask_connected(AdminRequest::AwaitMap { number: map.number });
+        let _ = timeout(NODES_TIMEOUT, async { while responses.recv().await.is_some() {} }).await;
     }
 
     /// Writes the number of a map to the log of each shard. Returns an error that names the shards that have not
     /// confirmed it: they may be serving clients that this node cannot reach.
     pub(super) async fn tell_shards(&self, map: &ClusterMap) -> Result<Option<CatalogError>, ServerError> {
-        if map.level < RIGHTS {
-            return Ok(None);
-        }
         let tell = |shard| async move {
             timeout(SHARDS_TIMEOUT, self.tell_shard(map, shard)).await.map_err(|_| shard)
         };

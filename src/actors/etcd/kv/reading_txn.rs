@@ -42,7 +42,7 @@ impl<'a> CallContext<'a> {
         if lists <= MAX_SHORT_LISTS {
             let _memory =
                 if lists > 0 { Some(responses.reserve_for_pages(lists * SHORT_MEMORY).await?) } else { None };
-            match self.read_txn_at_replica(txn::with_short_pages(&txn), is_local).await {
+            match self.read_txn(txn::with_short_pages(&txn), is_local).await {
                 Ok(Reply { revision, mut result }) => {
                     let is_complete =
                         !txn::has_more(&result) || txn::incomplete(&txn, &mut result, revision)?.is_empty();

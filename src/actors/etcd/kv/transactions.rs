@@ -5,7 +5,7 @@ use prost::Message;
 use super::Pages;
 use crate::actors::etcd::{CallContext, Channel};
 use crate::logic::etcd::proto::{TxnRequest, TxnResponse};
-use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
 use crate::logic::kv::op::{Command, Op, OpResult, Reply, Txn};
 use crate::net::etcd::Responses;
@@ -80,18 +80,9 @@ impl CallContext<'_> {
     /// Executes a transaction that only reads, at a replica. With `is_local`, it needs no leader.
     ///
     /// Unlike a serializable range, it is linearizable while there is a leader: Go's STM sets that flag by itself.
-    pub(super) async fn read_txn_at_replica(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
+    pub(super) async fn read_txn(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
         let op = Op::Txn(Box::new(txn));
         if is_local { Box::pin(self.read_newest(op)).await } else { self.read(op).await }
-    }
-
-    /// Like [`read_txn_at_replica`](Self::read_txn_at_replica), for nodes of any version.
-    pub(super) async fn read_txn(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
-        match self.read_txn_at_replica(txn.clone(), is_local).await {
-            // A leader of version 0.4.0 or earlier executes transactions only in the log.
-            Err(status) if status.code == Code::InvalidArgument => Box::pin(self.write_txn(txn)).await,
-            outcome => outcome,
-        }
     }
 
     /// Reads the rest of the ranges of a transaction that was executed.

@@ -15,7 +15,6 @@ use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT};
 use crate::logic::clients;
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
-use crate::logic::features::JOINT_RENEWALS;
 use crate::logic::kv::op::{Command, Renewal};
 use crate::messages::call::Renewed;
 use crate::messages::clerk::Renew;
@@ -29,9 +28,8 @@ const REQUEST_BYTES: usize = 64;
 /// The number of unanswered requests that the fixed memory of a call covers, so that a full port still renews.
 const COVERED_REQUESTS: usize = 32;
 
-/// The number of requests that are passed to the renewer together, with joint and with single renewals.
-const JOINT_BATCH: usize = 1 << 15;
-const SINGLE_BATCH: usize = 1 << 10;
+/// The number of requests that are passed to the renewer together.
+const BATCH: usize = 1 << 15;
 
 /// The IDs of requests with their results, or the error that ends the stream after the earlier responses.
 type Batch = Result<(Vec<i64>, Renewed), Status>;
@@ -95,10 +93,8 @@ impl CallContext<'_> {
     /// Renews all leases that were read while the previous batch was in flight.
     async fn renew_all(self, mut ids: UnboundedReceiver<i64>, batches: UnboundedSender<Batch>) {
         loop {
-            let most =
-                if self.gateway.spec.router.level() >= JOINT_RENEWALS { JOINT_BATCH } else { SINGLE_BATCH };
             let mut batch = Vec::new();
-            if ids.recv_many(&mut batch, most).await == 0 {
+            if ids.recv_many(&mut batch, BATCH).await == 0 {
                 return;
             }
             let renewed = self.renew(&batch).await;

@@ -17,6 +17,7 @@ use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
 };
+use crate::logic::features::OLDEST;
 use crate::logic::kv::op::KvError;
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, Records};
 use crate::logic::mapreduce::job::{Output, Phase, Plan};
@@ -184,7 +185,7 @@ impl ActiveCoordinator {
         // Adding a job produces no records.
         self.core.receive(now, input, &mut Records::new());
         if let Some(plan) = &plan {
-            self.core.set_plan(job, plan.clone(), plan.setup.job.level());
+            self.core.set_plan(job, plan.clone(), OLDEST);
         }
         self.jobs.insert(job, JobEntry { head, plan, history });
     }
@@ -317,7 +318,7 @@ impl ActiveCoordinator {
         }
         let job = JobId(self.last_job.0 + 1);
         plan.setup.id = format!("job-{job}");
-        let checked = check_plan(&plan).and_then(|()| plan.setup.job.check_level(self.journal.level()));
+        let checked = check_plan(&plan);
         let checked = checked.and_then(|()| self.uploads.claim(now, &plan.setup.shipped));
         let pieces = match checked.and_then(|()| pieces(&plan)) {
             Ok(pieces) => pieces,

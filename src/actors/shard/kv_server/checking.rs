@@ -9,7 +9,6 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::KvServer;
 use super::reading::READ_BATCH;
-use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::LogPosition;
 use crate::logic::requests::lag::{Lag, LagState};
 use crate::messages::shard::{FollowLeader, PeerMessage, ReplicaView};
@@ -41,7 +40,7 @@ impl KvServer {
             // If the Raft peer has ended, this actor is about to be stopped, too.
             let _ = self.replica.peer.tell(PeerMessage::ReadBarrier { id: CHECK_BARRIER, lease: false });
         }
-        if self.leadership.leads || self.replica.router.level() < REPLICA_READS {
+        if self.leadership.leads {
             self.checking.lag = Lag::none();
         } else if self.leadership.leader.is_some() && self.checking.lag.tick(now, is_in_use) {
             self.forget_check();

@@ -9,7 +9,6 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{Caller, KvServer, quota};
 use crate::actors::shard::replica::Replica;
-use crate::logic::features::{PROGRESS, TRANSACTIONS};
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
@@ -82,7 +81,7 @@ impl Network for Replica {
     }
 
     fn relays(&self) -> Vec<NodeId> {
-        if self.router.level() >= PROGRESS { self.router.connected() } else { Vec::new() }
+        self.router.connected()
     }
 }
 
@@ -118,9 +117,8 @@ impl KvServer {
         command: Command,
         error: ServerError,
     ) {
-        let is_enabled = self.replica.router.level() >= TRANSACTIONS;
         let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
-        if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
+        if !(is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));
         }
         let FirstStep { step, restrictions, reserved } = match self.first_step(command, caller.user(), stamp)
@@ -207,8 +205,7 @@ impl KvServer {
         let Command::Txn(part) = part else { unreachable!("a check keeps the kind of a command") };
         let claims = Claim::of_txn(&part);
         let reserve = is_in_turn && self.parked.is_free(&part, &claims, &self.transactions);
-        let can_lapse = self.replica.router.level() >= PROGRESS && txn.only_reads();
-        let lapse_ms = if can_lapse { FIRST_LAPSE_MS } else { 0 };
+        let lapse_ms = if txn.only_reads() { FIRST_LAPSE_MS } else { 0 };
         let step = Step::Begin { txn, shards: sharding.all().count() as u32, reserve, lapse_ms };
         Ok(FirstStep { step, restrictions, reserved: reserve.then_some((part, claims)) })
     }

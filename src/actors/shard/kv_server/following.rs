@@ -10,7 +10,6 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::reading::ReadBatch;
 use super::{Caller, Kind, KvServer};
-use crate::logic::features::{REPLICA_READS, WITNESSES};
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, RequestBody, Response};
@@ -82,7 +81,7 @@ impl KvServer {
     pub(super) fn request_read_index(&self) -> Option<u64> {
         let router = &self.replica.router;
         let is_confirmed = !router.context.trust.is_unconfirmed(self.replica.shard);
-        let witness = self.spec.witness.lock().filter(|_| is_confirmed && router.level() >= WITNESSES);
+        let witness = self.spec.witness.lock().filter(|_| is_confirmed);
         let request = witness.map_or(RequestBody::ReadIndex, RequestBody::WitnessedReadIndex);
         router.ask(
             self.leadership.leader?,
@@ -97,9 +96,7 @@ impl KvServer {
     pub(super) fn ask_leader(&mut self, batch: ReadBatch) {
         let router = &self.replica.router;
         // A batch from the time when this replica led may have requests that only a leader can answer.
-        let may_ask = batch.followers.is_empty()
-            && router.level() >= REPLICA_READS
-            && !router.context.trust.is_unconfirmed(self.replica.shard);
+        let may_ask = batch.followers.is_empty() && !router.context.trust.is_unconfirmed(self.replica.shard);
         let asked = if may_ask { self.request_read_index() } else { None };
         let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
         self.reads.confirming += batch.len();

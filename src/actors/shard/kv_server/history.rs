@@ -1,4 +1,4 @@
-//! The history of the store: starting it, keeping it within its budget, and requests that need it.
+//! The feature level and the history of the store: raising the one, limiting the other, and requests that need them.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use actix::Context;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::features::{HISTORY, LABELS, Level, STORE_LEVELS};
+use crate::logic::features::{HISTORY, Level, OLDEST};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
 use crate::logic::requests::keeping::Keeping;
@@ -17,15 +17,13 @@ impl KvServer {
     /// Proposes to start or shorten the history, or to raise the level of the store, if that is due. The system shard
     /// needs neither, because no user reads it.
     pub(super) fn limit_history(&mut self, ctx: &mut Context<Self>) {
-        if !self.leadership.leads || self.replica.shard == ShardId::SYSTEM {
+        if !self.leadership.leads || self.replica.shard == ShardId::SYSTEM || !self.replica.router.has_risen()
+        {
             return;
         }
         let level = self.replica.router.level();
-        if self.stats.oldest_revision == 0 && level < HISTORY {
-            return;
-        }
         let now = self.replica.clock.now();
-        let command = if level >= STORE_LEVELS && self.retention.is_level_due(level, now) {
+        let command = if self.retention.is_level_due(level, now) {
             Command::UseLevel { level, closed: self.spec.starts_closed }
         } else if let Some(bytes) = self.history_limit(now) {
             Command::LimitHistory { bytes }
@@ -68,30 +66,35 @@ impl KvServer {
     /// closed store would serve the request.
     pub(super) fn check_started(&self, passes_load: impl FnOnce() -> bool) -> Result<(), ServerError> {
         let is_new = self.stats.oldest_revision == 0;
-        let is_closing = is_new && self.spec.starts_closed && self.replica.router.level() >= STORE_LEVELS;
+        let is_closing = is_new && self.spec.starts_closed && self.has_risen();
         if is_closing && !passes_load() { Err(ServerError::of_store(KvError::Loading)) } else { Ok(()) }
     }
 
+    /// Whether the cluster serves clients. After a restart, either the store or the router may be the first to know.
+    pub(super) fn has_risen(&self) -> bool {
+        self.has_level() || self.replica.router.has_risen()
+    }
+
+    /// Whether the store has applied the entry that sets its level. Its leader proposes that entry before any command
+    /// of a client. The system shard never gets one.
+    pub(super) fn has_level(&self) -> bool {
+        self.stats.level >= OLDEST
+    }
+
     /// Checks that the cluster uses the feature level of a request.
-    pub(super) fn check_level(&self, needed: Level) -> Result<Level, ServerError> {
-        let used = self.replica.router.level();
-        admission::check_level(needed, used)?;
-        Ok(used)
+    pub(super) fn check_level(&self, needed: Level) -> Result<(), ServerError> {
+        Ok(admission::check_level(needed, self.replica.router.level().max(OLDEST))?)
     }
 
     /// Checks that the store has a history, if the read needs one.
     pub(super) fn check_history(&self, op: &Op) -> Result<(), ServerError> {
         self.check_started(|| op.passes_load())?;
-        if matches!(op, Op::Audit(_)) && self.stats.level < LABELS {
-            self.check_level(LABELS)?;
-            if self.replica.shard != ShardId::SYSTEM {
-                return Err(ServerError::busy("requests before the shard has their level"));
-            }
+        if matches!(op, Op::Audit(_)) && !self.has_level() && self.replica.shard != ShardId::SYSTEM {
+            return Err(ServerError::busy("requests before the shard has their level"));
         }
         if op.level() < HISTORY || self.stats.oldest_revision > 0 {
             return Ok(());
         }
-        self.check_level(HISTORY)?;
         if self.replica.shard == ShardId::SYSTEM {
             return Err(Refusal::NoHistory.into());
         }

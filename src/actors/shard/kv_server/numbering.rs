@@ -6,7 +6,6 @@ use actix::Context;
 
 use super::writing::Priority;
 use super::{Caller, KvServer};
-use crate::logic::features::TERM_NUMBERS;
 use crate::logic::kv::op::Command;
 
 /// The time after which the proposal is repeated. A full log may have refused it.
@@ -16,8 +15,7 @@ impl KvServer {
     /// Proposes the number of this term, if that is due.
     pub(super) fn number_term(&mut self, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
-        let is_due =
-            self.leadership.leads && self.stats.level >= TERM_NUMBERS && self.stats.numbered_term != term;
+        let is_due = self.leadership.leads && self.has_level() && self.stats.numbered_term != term;
         if !(is_due && self.spec.numbers_terms) {
             return;
         }

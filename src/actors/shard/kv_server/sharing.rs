@@ -9,7 +9,6 @@ use crate::actors::common::caller::Caller;
 use crate::actors::shard::replica::Replica;
 use crate::logic::clients::{ClientName, Resource, Scope, reserve_threshold};
 use crate::logic::etcd::keyspace::lease_id;
-use crate::logic::features::CLIENTS;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Command, KvError, Restrictions, Stamp};
 use crate::logic::kv::{ClientRules, Stats, named};
@@ -60,7 +59,7 @@ impl KvServer {
         error: KvError,
     ) -> Result<Restrictions, KvError> {
         let is_grant = matches!(command, Command::Grant { .. } | Command::GrantWithId { .. });
-        if !is_grant || self.stats.level < CLIENTS || !self.spec.limits.has_lease_reserve(&self.stats) {
+        if !is_grant || !self.has_level() || !self.spec.limits.has_lease_reserve(&self.stats) {
             return Err(error);
         }
         // The other limits still apply.
@@ -71,7 +70,7 @@ impl KvServer {
     /// Admits a write of a lock's key to a full store, if the write fits into the reserve for locks.
     pub(super) fn allow_lock(&self, command: &Command, restrictions: Restrictions) -> Restrictions {
         let fits = || self.spec.limits.has_lock_reserve(command, &self.expected_stats(), lease_id);
-        if restrictions.no_growth && self.stats.level >= CLIENTS && fits() {
+        if restrictions.no_growth && self.has_level() && fits() {
             return self.with_reserve(restrictions);
         }
         restrictions
@@ -87,7 +86,7 @@ impl KvServer {
     pub(super) fn name_client(&self, caller: &Caller, stamp: Option<Stamp>, command: Command) -> Command {
         let is_named = stamp.is_some_and(|stamp| named::is_name(stamp.session));
         let is_plain = matches!(command, Command::Do(_) | Command::Txn(_));
-        if self.stats.level < CLIENTS || (is_plain && !is_named) {
+        if !self.has_level() || (is_plain && !is_named) {
             return command;
         }
         let name = || caller.account().map(|account| ClientName::clone(&account.name)).unwrap_or_default();

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::participating::Parked;
 use super::{Caller, KvServer, LOG_LIMIT, quota, sharing};
 use crate::actors::common::store::{is_archive_record, is_essential, is_of_journal};
-use crate::logic::features::{LABELS, OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, Op, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp, Txn,
@@ -55,10 +54,9 @@ impl KvServer {
             return self.handle_spanning(caller, stamp, command, error);
         }
         let started = self.check_started(|| command.passes_load());
-        let used = match started.and_then(|()| self.check_level(command.level())) {
-            Ok(used) => used,
-            Err(error) => return caller.answer(Err(error)),
-        };
+        if let Err(error) = started.and_then(|()| self.check_level(command.level())) {
+            return caller.answer(Err(error));
+        }
         if let Command::Step(step) = command {
             return self.handle_step(caller, *step);
         }
@@ -66,11 +64,8 @@ impl KvServer {
             return self.require_rights(caller, command);
         }
         // The actors of this node have no leases, and no change of rights concerns them.
-        let has_user = used >= OWNERS && (caller.auth().is_some() || self.stats.level < RIGHTS);
-        let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
-        // The system shard gets no restrictions, because an entry of that feature level would start a history there.
-        let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
-        match self.check_limits(&mut command, caller.user(), can_restrict) {
+        let user = caller.auth().map(|_| caller.user().unwrap_or_default().to_owned());
+        match self.check_limits(&mut command, caller.user(), self.can_wrap()) {
             Ok(restrictions) => {
                 let restrictions = self.allow_lock(&command, restrictions);
                 self.propose(caller, user, stamp, command.restricted(restrictions));
@@ -84,7 +79,7 @@ impl KvServer {
     /// Proposes a change of rights ahead of the commands that wait, so that no load delays it.
     fn require_rights(&mut self, caller: Caller, command: Command) {
         // The entry that sets the feature level may also close the store, so that entry must come first.
-        if self.stats.level < RIGHTS {
+        if !self.has_level() {
             return self
                 .refuse_caller(caller, ProposalError::Busy("requests before the shard has their level"));
         }
@@ -181,12 +176,15 @@ impl KvServer {
         self.propose_encoded(caller, self.encode(user, stamp, command), priority)
     }
 
+    /// Whether an entry may carry restrictions and a label. It would start a history in the system shard, and in old
+    /// data to which the shard controller writes before the rise.
+    fn can_wrap(&self) -> bool {
+        self.replica.shard != ShardId::SYSTEM && self.has_risen()
+    }
+
     /// Adds the time and the author for the history. Both come from this node, so no client can forge them.
     fn label(&self, caller: &Caller, command: Command) -> Command {
-        // After a restart, either the store or the router may be the first to know the level.
-        let has_level = self.stats.level >= LABELS || self.replica.router.level() >= LABELS;
-        let is_wanted = has_level && self.replica.shard != ShardId::SYSTEM && !command.is_renewal();
-        if !is_wanted {
+        if !self.can_wrap() || command.is_renewal() {
             return command;
         }
         let name = caller.account().map(|account| &account.name);

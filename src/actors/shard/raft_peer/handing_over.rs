@@ -1,7 +1,6 @@
 //! Transfers the leadership when `logic::leadership` decides so, or when an operator or a shutdown asks for it.
 
 use super::{INTERNAL_REQUEST, RaftPeer};
-use crate::logic::features::FITNESS;
 use crate::logic::ids::{Index, NodeId};
 use crate::logic::leadership::{Facts, Follower, Reason};
 use crate::logic::raft::{Input, PeerStatus, Role};
@@ -94,10 +93,8 @@ impl RaftPeer {
         let chosen =
             router.context.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now));
         let Some(to) = chosen.or(to) else { return };
-        if router.level() >= FITNESS {
-            // The target must learn why it is chosen before it becomes the leader.
-            router.send_integrity(to, router.context.probes.extra_probe());
-        }
+        // The target must learn why it is chosen before it becomes the leader.
+        router.send_integrity(to, router.context.probes.extra_probe());
         // A shutdown ends the writes at this node anyway, and any successor is better than none.
         if router.context.probes.with(|nodes, _| nodes.is_stopping(router.me().node)) {
             self.requested = Some(RequestedTransfer { to, last: facts.last, has_failed: false });

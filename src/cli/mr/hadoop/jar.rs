@@ -17,9 +17,7 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, show, submit};
 use crate::cli::progress;
-use crate::logic::features::HADOOP_OPTIONS;
 use crate::logic::mapreduce::job::Function;
-use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::local::{JobReport, LocalOptions};
 use crate::node::exit::{self, Failure};
 
@@ -63,13 +61,10 @@ fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
     let id = registration.id().to_owned();
     let mut translation = translate(options, file_system, &id, cluster.is_some())?;
     translation.notes.iter().for_each(log::warn);
-    let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;
-    let hadoop_combiner = has_combiner_command(&translation) && place != JobLocation::OldCluster;
-    translation.job.add_options(JobOptions {
-        hadoop_combiner,
-        log_directory: registration.log_directory(),
-        ..JobOptions::default()
-    });
+    let place = if cluster.is_some() { JobLocation::Cluster } else { JobLocation::ThisMachine };
+    translation.job.options.hadoop_combiner =
+        matches!(translation.job.combiner, Some(Function::Command { .. }));
+    translation.job.options.log_directory = registration.log_directory();
     let Translation { options: Options { shipped, .. }, file_system, .. } = &translation;
     let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system, place));
     let stage = stage.transpose()?;
@@ -77,20 +72,6 @@ fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
         Some(stage) => Failure::new(failure.code, stage.explain(failure.message)),
         None => failure,
     })
-}
-
-fn has_combiner_command(translation: &Translation) -> bool {
-    matches!(translation.job.combiner, Some(Function::Command { .. }))
-}
-
-/// Asks for the feature level only if the job would use the newest one, but can do without it.
-fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<JobLocation, Failure> {
-    let Some(cluster) = cluster else { return Ok(JobLocation::ThisMachine) };
-    let matters = has_combiner_command(translation)
-        || translation.options.shipped.iter().any(|shipped| shipped.is_archive);
-    let is_old =
-        matters && cluster.run(async |client| Ok(client.await_cluster().await?.level))? < HADOOP_OPTIONS;
-    Ok(if is_old { JobLocation::OldCluster } else { JobLocation::Cluster })
 }
 
 fn run_staged(
@@ -105,7 +86,7 @@ fn run_staged(
         && job.runs_commands()
     {
         job.files.clone_from(&stage.files);
-        job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
+        job.options.archives = stage.archives.clone();
     }
     if cluster.is_some() || stage.is_some() {
         // The options have the same names here, with one dash.

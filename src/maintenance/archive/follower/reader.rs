@@ -16,7 +16,6 @@ use super::super::{ArchiveError, lines};
 use super::collector::{Before, Collector, Outcome, clock};
 use super::{Event, Head, RETRY, Shared};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::features::LABELS;
 
 pub(super) const NAME: &str = "reader";
 
@@ -109,14 +108,6 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
             })
         }
     };
-    let level = shared.client.await_cluster().await?.level;
-    if level < LABELS {
-        let text = format!(
-            "an archive needs feature level {LABELS}, and the cluster uses {level}; `quorate status` names the nodes \
-             with an older version"
-        );
-        return Err(ClerkError::Invalid(text).into());
-    }
     let is_reported = Cell::new(false);
     let waits = || {
         shared.succeed(NAME);

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use self::recoveries::Recoveries;
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
-use crate::logic::features::{CATALOG, FIRST, Level};
+use crate::logic::features::{FIRST, Level, OLDEST};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
@@ -119,6 +119,11 @@ impl Router {
         if let Announcement::Founded(map) = &*self.cluster.announcements.borrow() { map.level } else { FIRST }
     }
 
+    /// Whether this node has a map whose level lets it serve clients. Older data first rises to [`OLDEST`].
+    pub(crate) fn has_risen(&self) -> bool {
+        self.level() >= OLDEST
+    }
+
     /// Waits until `check` returns a value. It is called whenever the cluster map, with its users, may have changed.
     pub(crate) async fn wait_until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
         wait_until(&self.cluster.announced, check).await
@@ -176,10 +181,8 @@ impl Router {
             (Announcement::Founded(map), Peer::Node { .. }) => {
                 // The cluster map may have older addresses: it changes only while the system shard has a leader, and
                 // nodes that have moved must find each other first.
-                let mut packets = vec![Packet::Nodes(self.nodes())];
-                if self.level() >= CATALOG {
-                    packets.push(Packet::Catalog(Box::new(Catalog::clone(&self.catalog()))));
-                }
+                let catalog = Packet::Catalog(Box::new(Catalog::clone(&self.catalog())));
+                let mut packets = vec![Packet::Nodes(self.nodes()), catalog];
                 // A map must not arrive without its catalog.
                 if !self.catalog().is_awaited {
                     packets.push(Packet::Map(Box::new(ClusterMap::clone(map))));

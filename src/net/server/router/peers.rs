@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Router;
 use crate::logic::cluster::{Catalog, Member, address_of};
-use crate::logic::features::Level;
+use crate::logic::features::{Level, OLDEST};
 use crate::logic::ids::NodeId;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
@@ -258,6 +258,7 @@ impl Router {
                 Err(HandshakeError::Store { node, known, actual: store })
             }
             _ if level < used => Err(HandshakeError::Level { node, theirs: level, used }),
+            _ if level < OLDEST => Err(HandshakeError::TooOld { node, theirs: level }),
             _ => {
                 entry.store = Some(store);
                 entry.level = Some(level);
@@ -271,11 +272,10 @@ impl Router {
 mod tests {
     use super::*;
     use crate::logic::cluster::Profile;
-    use crate::logic::features::FIRST;
 
     #[test]
     fn a_node_that_may_have_moved_is_tried_at_each_address_until_it_announces_one() {
-        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: FIRST };
+        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: OLDEST };
         let (peer, old, new) = (NodeId(2), "old:1".to_owned(), "new:1".to_owned());
         let router = Router::new(me, [(peer, old.clone())]);
         let next_two = || {
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_node_with_peer_urls_is_also_tried_at_the_address_that_it_announces() {
-        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: FIRST };
+        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: OLDEST };
         let peer = NodeId(2);
         let router = Router::new(me, [(peer, "old:1".to_owned())]);
         let peer_urls = vec!["http://old:1".to_owned()];

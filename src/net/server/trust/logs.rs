@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Trust, describe_set_aside};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::{Coverage, KnownLogs, NewerMembers};
-use crate::logic::features::{LINEAGES, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
 use crate::logic::raft::lineage::{Lineage, LogSummary};
@@ -51,14 +50,10 @@ impl Logs {
 
 /// The exchange.
 impl Trust {
-    fn exchanges_logs(&self, level: Level) -> bool {
-        self.spec.is_some() && level.min(self.me.level) >= LINEAGES
-    }
-
     /// Marks the link to a peer as connected, and queues the summaries ahead of all Raft messages.
-    pub(in crate::net) fn open_link(&self, node: NodeId, level: Level, link: &Outbound) {
+    pub(in crate::net) fn open_link(&self, node: NodeId, link: &Outbound) {
         let mut logs = self.logs.lock();
-        if self.exchanges_logs(level) {
+        if self.spec.is_some() {
             let shards = logs.known.own().keys().copied().collect();
             logs.links.insert(node, (link.clone(), shards));
             logs.send_unsent();
@@ -71,10 +66,10 @@ impl Trust {
         link.set_connected(false);
     }
 
-    /// Accepts a connection from a peer whose program has this level, and returns its number.
-    pub(in crate::net) fn expect_logs(&self, node: NodeId, level: Level) -> u64 {
+    /// Accepts a connection from a peer, and returns its number.
+    pub(in crate::net) fn expect_logs(&self, node: NodeId) -> u64 {
         let mut logs = self.logs.lock();
-        logs.known.connect(node, self.exchanges_logs(level));
+        logs.known.connect(node);
         let newest = logs.connections.entry(node).or_default();
         *newest += 1;
         *newest

@@ -5,8 +5,6 @@ use bytes::Bytes;
 use super::Call;
 use super::error::Error;
 use crate::client::{Client, Compare, Fence, Range, Relation, Revision, Target};
-use crate::logic::clerk_error::ClerkError;
-use crate::logic::features::NAMED_SESSIONS;
 
 pub(super) const FENCE: &str = "Quorate-Fence";
 const IF_MATCH: &str = "If-Match";
@@ -29,10 +27,6 @@ impl Call {
             return Err(Error::usage(format!(
                 "an Idempotency-Key has 1 to {MAX_NAME_BYTES} bytes; use a UUID"
             )));
-        }
-        if self.state.shared.router.level() < NAMED_SESSIONS {
-            let text = format!("an Idempotency-Key needs feature level {NAMED_SESSIONS}; upgrade all nodes");
-            return Err(ClerkError::Unavailable(text).into());
         }
         let (method, route) = &self.operation;
         let headers = [IF_MATCH, IF_NONE_MATCH, FENCE].into_iter().flat_map(|header| {

@@ -14,7 +14,6 @@ use crate::client::{
 };
 use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::features::CLIENTS;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Order;
 
@@ -29,16 +28,14 @@ impl Call {
     /// Answers `GET /page/folder`.
     pub(super) async fn folder(self) -> Result<Response, Error> {
         self.parameters.allow(&["prefix", "separator", "after"])?;
-        // Older nodes could only send whole values.
-        let has_values = self.state.shared.router.level() >= CLIENTS;
         let level = Level {
             prefix: self.parameters.bytes("prefix").unwrap_or_default(),
             separator: self.parameters.bytes("separator").unwrap_or_default(),
             after: self.parameters.bytes("after"),
             limit: PAGE_ENTRIES,
-            keys_only: !has_values,
+            keys_only: false,
             // One extra byte shows whether the value was truncated.
-            value_bytes: if has_values { SHOWN_BYTES as u32 + 1 } else { 0 },
+            value_bytes: SHOWN_BYTES as u32 + 1,
             joins_queues: true,
         };
         let _turn = self.state.listings.acquire().await;

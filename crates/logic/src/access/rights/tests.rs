@@ -4,7 +4,7 @@ use crate::access::{
     Access, AccountChange, AccountError, PasswordHash, Permission, Roster, TokenDigest, User,
 };
 use crate::cluster::{CatalogChange, ClusterChange, ClusterMap, Configuration, Groups, Member};
-use crate::features::{Level, RIGHTS, ROTATION, TRANSACTIONS};
+use crate::features::{Level, NEWEST, RIGHTS, TRANSACTIONS};
 use crate::ids::NodeId;
 use crate::kv::op::Range;
 
@@ -86,6 +86,7 @@ fn a_token_needs_the_secret_of_its_cluster_and_has_its_time() {
 #[test]
 fn the_tokens_of_the_previous_level_end_when_the_cluster_gets_its_secret() {
     let mut cluster = cluster(TRANSACTIONS);
+    cluster.catalog.accounts.salt = "the salt of 0.2.0".to_owned();
     change(&mut cluster, add_ann(), 1);
     let old = log_in(&cluster, 1);
     assert!(accepts(&cluster, &old));
@@ -160,7 +161,7 @@ fn valid(cluster: &Configuration) -> Vec<u8> {
 
 #[test]
 fn an_earlier_token_ends_with_the_shortest_overlap_of_the_rotations_after_it() {
-    let mut cluster = with_bob(ROTATION);
+    let mut cluster = with_bob(NEWEST);
     let expire = |now_ms| AccountChange::ExpireTokens { now_ms };
     for (step, expected) in [
         (add_token(1), &[0, 1][..]),
@@ -199,7 +200,7 @@ fn an_earlier_token_ends_with_the_shortest_overlap_of_the_rotations_after_it() {
 
 #[test]
 fn earlier_tokens_end_with_their_user_and_with_a_password() {
-    let mut rotated = with_bob(ROTATION);
+    let mut rotated = with_bob(NEWEST);
     change(&mut rotated, add_token(1), 1);
     let remove = ClusterChange::RemoveUser { name: "bob".to_owned() };
     let mut removed = [rotated.change_map(&remove, &Default::default()).expect("the user"), rotated.clone()];
@@ -208,7 +209,7 @@ fn earlier_tokens_end_with_their_user_and_with_a_password() {
         add_bob(&mut cluster, 1);
         assert_eq!(valid(&cluster), [1]);
     }
-    let mut other = with_bob(ROTATION);
+    let mut other = with_bob(NEWEST);
     other.map.users.get_mut("bob").expect("the user").token = token(7).digest();
     assert_eq!(valid(&Configuration { catalog: rotated.catalog.clone(), ..other }), [7]);
     change(&mut rotated, AccountChange::SetPassword { user: "bob".to_owned(), password: hash() }, 1);
@@ -221,8 +222,7 @@ fn a_rotation_needs_its_level_a_user_with_a_token_and_an_unused_token() {
         let add = AccountChange::AddToken { user: user.to_owned(), token: TokenDigest(digest) };
         cluster.change_catalog(0, &CatalogChange::Account(add), &Default::default()).err()
     };
-    assert!(refusal(&with_bob(ROTATION - 1), "bob", token(1).digest()).is_some());
-    let mut cluster = with_bob(ROTATION);
+    let mut cluster = with_bob(NEWEST);
     change(&mut cluster, add_ann(), 1);
     change(&mut cluster, add_token(1), 1);
     for (user, digest, error) in [

@@ -1,6 +1,6 @@
 use super::*;
 use crate::cluster::{CatalogChange, Member};
-use crate::features::{HISTORY, NEWEST};
+use crate::features::NEWEST;
 use crate::ids::ShardId;
 
 fn cluster(size: u64) -> Configuration {
@@ -110,13 +110,10 @@ fn a_removed_learner_loses_its_replicas_and_then_its_profile() {
 }
 
 #[test]
-fn a_repeated_request_has_no_effect_and_old_nodes_get_no_catalog() {
+fn a_repeated_request_has_no_effect() {
     let (change, down) = (CatalogChange::Member(add(70, false)), BTreeSet::new());
     let added = cluster(1).change_catalog(5, &change, &down).expect("added");
     assert_eq!((added.map.number, added.catalog.number), (2, 2));
     assert_eq!(added.change_catalog(5, &change, &down).as_ref(), Ok(&added));
     assert!(added.change_catalog(6, &change, &down).is_err());
-    let mut old = cluster(1);
-    old.map.level = HISTORY;
-    assert!(old.change_catalog(5, &change, &down).is_err());
 }

@@ -95,7 +95,7 @@ impl Command<'_> {
                 variables.push((frames::SAMPLE_VARIABLE.to_owned(), "1".to_owned()));
             }
         }
-        variables.extend(job.variables().cloned());
+        variables.extend(job.environment.iter().cloned());
         variables
     }
 

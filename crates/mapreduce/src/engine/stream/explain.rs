@@ -74,7 +74,7 @@ fn read_range(options: &JobOptions, range: &FileRange) -> String {
 }
 
 fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
-    let job_variables = command.task.setup.job.variables();
+    let job_variables = command.task.setup.job.environment.iter();
     // The text appears in logs and in the status, so it must not contain credentials.
     let job_variables = job_variables.filter(|(name, _)| !is_store_variable(name));
     let job_variables: String =

@@ -16,7 +16,7 @@ impl Entry {
         if result.counters.get(TASK, SKIPPED_BAD_RECORDS) == 0 {
             return None;
         }
-        let limit = self.plan.as_ref()?.setup.job.options().ok()?.max_bad_records?;
+        let limit = self.plan.as_ref()?.setup.job.options.max_bad_records?;
         let count = self.table.bad_records_with(result);
         if count <= limit {
             return None;

@@ -175,7 +175,7 @@ impl Coordinator {
             let timeout = entry.spec.task_timeout;
             for attempt in entry.tracker.stalled(self.now, timeout) {
                 let options =
-                    entry.plan.as_ref().and_then(|plan| plan.setup.job.options().ok()).unwrap_or_default();
+                    entry.plan.as_ref().map(|plan| plan.setup.job.options.clone()).unwrap_or_default();
                 let limit = options.wording("--task-timeout", "-D mapred.task.timeout");
                 let why = format!("no progress for {timeout:?}; if this is normal, increase {limit}");
                 let failure = TaskFailure::function(entry.with_input(attempt.task, &why));

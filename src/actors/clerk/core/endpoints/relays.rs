@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Endpoint, EndpointId, Endpoints, Link};
-use crate::logic::features::RELAYS;
 use crate::logic::ids::NodeId;
 
 /// For this long, a node that is being dialled for the first time does not count as unreachable.
@@ -79,7 +78,7 @@ impl Endpoints {
         let round = self.rounds.entry(node).or_insert(Round { began: now, tried: BTreeSet::new() });
         let can_relay = |(id, e): &(&EndpointId, &Endpoint)| {
             let is_other = e.link == Link::Up && e.node != Some(node);
-            is_other && !e.is_relayed && e.level >= RELAYS && !round.tried.contains(id)
+            is_other && !e.is_relayed && !round.tried.contains(id)
         };
         let relay = rng.choice(Vec::from_iter(self.table.iter().filter(can_relay)));
         let Some((relay, via)) = relay.filter(|_| round.tried.len() < RELAYS_PER_ROUND) else {
@@ -102,7 +101,7 @@ impl Endpoints {
         since: Duration,
         now: Duration,
     ) -> bool {
-        let Some(e) = self.table.get_mut(&id).filter(|e| !e.is_relayed && e.level >= RELAYS) else {
+        let Some(e) = self.table.get_mut(&id).filter(|e| !e.is_relayed) else {
             return false;
         };
         let is_due =

@@ -189,13 +189,14 @@ fn a_slow_answer_does_not_matter_if_the_leader_answers_others() {
     let quick = rig.sent1();
     rig.answer(&quick, absent());
     rig.wait(ms(505));
-    let again = rig.sent1();
-    assert_eq!((slow.0, again.0), (1, 1));
+    assert_eq!(rig.sent(), []);
+    rig.answer(&slow, absent());
+    assert!(matches!(rig.results()[..], [(2, Ok(_)), (1, Ok(_))]));
 }
 
 /// Each copy of a command is written to the log, which delays an overloaded leader even more.
 #[test]
-fn a_responsive_leader_gets_few_copies_of_a_slow_request() {
+fn a_responsive_leader_gets_no_copy_of_a_slow_request() {
     let mut rig = Rig::stateless();
     rig.call(1, get(), None);
     let slow = rig.sent1();
@@ -211,8 +212,7 @@ fn a_responsive_leader_gets_few_copies_of_a_slow_request() {
         }
         rig.wait(ms(100));
     }
-    // After 1 s, 2 s and 4 s.
-    assert_eq!(sent_at.len(), 4, "{sent_at:?}");
+    assert_eq!(sent_at.len(), 1, "{sent_at:?}");
     rig.down(1);
     rig.wait(ms(55));
     assert_eq!(rig.sent1().0, 2, "a lost connection is noticed at once");

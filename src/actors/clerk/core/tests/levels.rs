@@ -3,11 +3,14 @@
 use super::super::*;
 use super::rig::*;
 use crate::logic::access::Principal;
-use crate::logic::features::{HISTORY, Level, OWNERS};
+use crate::logic::features::{HISTORY, Level};
 use crate::logic::kv::op::{Command, Op};
 use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 use crate::messages::wire::Welcome;
+
+/// The core knows no lowest level, so any level that has added requests serves as an example.
+const EARLIER: Level = HISTORY - 1;
 
 fn rig(levels: [Level; 3]) -> Rig {
     let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
@@ -32,7 +35,7 @@ fn assert_too_old(outcome: Outcome) {
 
 #[test]
 fn a_request_is_not_sent_to_a_node_that_does_not_know_it() {
-    let mut rig = rig([OWNERS; 3]);
+    let mut rig = rig([EARLIER; 3]);
     rig.call(1, poll(Consistency::Linearizable), None);
     assert_too_old(rig.result());
     rig.call(2, get(), None);
@@ -46,7 +49,7 @@ fn a_request_is_not_sent_to_a_node_that_does_not_know_it() {
 
 #[test]
 fn a_newer_node_is_asked_instead_until_it_names_the_old_one_as_the_leader() {
-    let mut rig = rig([OWNERS, OWNERS, HISTORY]);
+    let mut rig = rig([EARLIER, EARLIER, HISTORY]);
     for id in 1..=3 {
         rig.call(id, poll(Consistency::Stale), None);
         assert_eq!(rig.sent1().0, 3);

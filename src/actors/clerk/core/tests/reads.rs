@@ -4,22 +4,10 @@ use std::collections::BTreeSet;
 
 use super::super::*;
 use super::rig::*;
-use crate::logic::features::{HISTORY, Level, REPLICA_READS};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range};
 use crate::messages::call::Action;
 use crate::messages::client::{Consistency, RequestBody};
-use crate::messages::wire::Welcome;
-
-/// Returns a clerk that knows that node 1 is the leader.
-fn rig(level: Level) -> Rig {
-    let mut rig = Rig::stateless();
-    for node in 1..=3 {
-        let welcome = Welcome { level, ..welcome(node, &[1, 2, 3]) };
-        rig.step(Input::LinkUp { endpoint: rig.endpoint(node), welcome });
-    }
-    rig
-}
 
 fn get_at_replica(node: Option<u64>) -> Action {
     let op = Op::Get { key: key("k") };
@@ -45,7 +33,7 @@ fn a_read_that_a_replica_does_not_serve_goes_to_the_leader() {
         |rig, _| rig.wait(ms(1005)),
     ];
     for fault in faults {
-        let mut rig = rig(REPLICA_READS);
+        let mut rig = Rig::stateless();
         rig.call(1, get_at_replica(Some(2)), None);
         let first = rig.sent1();
         assert_eq!(route(&first), (2, Consistency::Replica));
@@ -55,20 +43,8 @@ fn a_read_that_a_replica_does_not_serve_goes_to_the_leader() {
 }
 
 #[test]
-fn an_older_node_gets_no_read_that_it_does_not_know() {
-    for level in [0, HISTORY] {
-        let mut rig = rig(level);
-        rig.call(1, get_at_replica(None), None);
-        assert_eq!(route(&rig.sent1()), (1, Consistency::Linearizable));
-        rig.call(2, list(), None);
-        rig.step(Input::Abandon(vec![CallId(2)]));
-        assert_eq!(rig.out.cancel, []);
-    }
-}
-
-#[test]
 fn reads_are_spread_over_the_replicas_that_serve_them() {
-    let mut rig = rig(REPLICA_READS);
+    let mut rig = Rig::stateless();
     let chosen = |rig: &mut Rig| -> BTreeSet<u64> {
         let mut nodes = BTreeSet::new();
         for id in 0..50 {
@@ -91,7 +67,7 @@ fn reads_are_spread_over_the_replicas_that_serve_them() {
 
 #[test]
 fn a_slow_read_is_repeated_only_when_its_node_is_silent() {
-    let mut rig = rig(REPLICA_READS);
+    let mut rig = Rig::stateless();
     rig.call(1, list(), None);
     assert_eq!(rig.sent1().0, 1);
     for _ in 0..20 {
@@ -105,7 +81,7 @@ fn a_slow_read_is_repeated_only_when_its_node_is_silent() {
 
 #[test]
 fn a_read_is_cancelled_when_its_caller_has_gone_or_its_time_is_over() {
-    let mut rig = rig(REPLICA_READS);
+    let mut rig = Rig::stateless();
     rig.call(1, list(), None);
     rig.call(2, list(), Some(ms(100)));
     let sent: Vec<_> =
@@ -119,7 +95,7 @@ fn a_read_is_cancelled_when_its_caller_has_gone_or_its_time_is_over() {
 #[test]
 fn a_flood_of_long_reads_leaves_room_for_other_calls() {
     const LISTERS: u64 = 100_000;
-    let mut rig = rig(REPLICA_READS);
+    let mut rig = Rig::stateless();
     (0..LISTERS).for_each(|id| rig.call(id, list(), Some(ms(900))));
     let running = rig.sent();
     assert_eq!(running.len(), 64);
@@ -142,7 +118,7 @@ fn a_flood_of_long_reads_leaves_room_for_other_calls() {
 #[test]
 fn reads_at_the_replica_of_the_leader_do_not_starve_writes() {
     for consistency in [Consistency::Replica, Consistency::Stale] {
-        let mut rig = rig(REPLICA_READS);
+        let mut rig = Rig::stateless();
         let read =
             || Action::Read { op: Op::Get { key: key("k") }, consistency, wait_ms: 0, node: Some(NodeId(1)) };
         (0..1024).for_each(|id| rig.call(id, read(), None));

@@ -6,8 +6,10 @@ use bytes::Bytes;
 
 use super::super::*;
 use crate::logic::access::Principal;
+use crate::logic::features::NEWEST;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Compare, KvError, LeaseId, Op, OpResult, Reply, Stamp, Txn, Version};
+use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, Response, ServerError};
 use crate::messages::wire::{PROTOCOL_VERSION, Welcome};
@@ -78,6 +80,11 @@ pub fn renews(request: &Request) -> bool {
     matches!(request.body, RequestBody::Write { stamp: Some(_), command: Command::Renew { .. } })
 }
 
+/// Whether a request asks for the leader, or tests a connection.
+pub fn inquires(request: &Request) -> bool {
+    request.body == RequestBody::Admin(AdminRequest::Usage)
+}
+
 pub fn refused<T>(error: KvError) -> Result<T, ServerError> {
     Err(ServerError::Refused(error))
 }
@@ -90,7 +97,7 @@ pub fn welcome(node: u64, nodes: &[u64]) -> Welcome {
     Welcome {
         version: PROTOCOL_VERSION,
         oldest: 0,
-        level: 0,
+        level: NEWEST,
         cluster: "test".into(),
         node: NodeId(node),
         store: node,
@@ -118,6 +125,8 @@ pub struct Rig {
     pub clerk: Clerk,
     pub now: Duration,
     pub out: Output,
+    /// Whether the test gets the inquiries about a silent leader. Otherwise they are lost.
+    pub gets_inquiries: bool,
     /// The endpoints to which the clerk has connected, by node.
     dials: Vec<(u64, EndpointId)>,
 }
@@ -127,7 +136,13 @@ impl Rig {
     pub fn new(options: ClerkOptions) -> Self {
         let endpoints = vec![address(1), address(2), address(3)];
         let clerk = Clerk::new(ClerkOptions { endpoints, ..options });
-        let mut rig = Rig { clerk, now: Duration::ZERO, out: Output::default(), dials: Vec::new() };
+        let mut rig = Rig {
+            clerk,
+            now: Duration::ZERO,
+            out: Output::default(),
+            gets_inquiries: false,
+            dials: Vec::new(),
+        };
         rig.step(Input::Tick);
         rig
     }
@@ -169,6 +184,7 @@ impl Rig {
 
     pub fn step(&mut self, input: Input) {
         self.clerk.step(self.now, input, &mut self.out);
+        self.out.send.retain(|(_, request)| self.gets_inquiries || !inquires(request));
         for (endpoint, address) in self.out.dial.drain(..) {
             let node = (1..=9).find(|&n| address == self::address(n)).expect("the address of a test node");
             self.dials.retain(|(_, id)| *id != endpoint);

@@ -2,30 +2,29 @@
 
 use super::super::*;
 use super::rig::*;
-use crate::logic::features::{HEALING, RELAYS};
-use crate::messages::admin::AdminRequest;
-use crate::messages::client::{RequestBody, Response};
-use crate::messages::wire::Welcome;
+use crate::messages::client::Response;
 
-/// The nodes of the rig name no feature level, and so would not be asked.
-fn upgraded(mut rig: Rig) -> Rig {
-    for node in 1..=3 {
-        let welcome = Welcome { level: HEALING, ..welcome(node, &[1, 2, 3]) };
-        rig.step(Input::LinkUp { endpoint: rig.endpoint(node), welcome });
-    }
+fn with_inquiries(mut rig: Rig) -> Rig {
+    rig.gets_inquiries = true;
     rig
 }
 
+/// Waits for an inquiry at another node than the silent one.
 fn next_inquiry(rig: &mut Rig) -> Sent {
-    let inquiry = rig.next_sent();
-    assert_eq!(inquiry.1.body, RequestBody::Admin(AdminRequest::Usage));
-    assert_ne!(inquiry.0, 1);
-    inquiry
+    for _ in 0..400 {
+        let sent = rig.sent();
+        assert!(sent.iter().all(|(_, request)| inquires(request)), "{sent:?}");
+        if let Some(inquiry) = sent.into_iter().find(|(node, _)| *node != 1) {
+            return inquiry;
+        }
+        rig.wait(ms(5));
+    }
+    panic!("no other node is asked");
 }
 
 #[test]
 fn a_write_moves_as_soon_as_another_node_leads_and_keeps_its_stamp() {
-    let mut rig = upgraded(Rig::session(8));
+    let mut rig = with_inquiries(Rig::session(8));
     rig.call(1, put(None), None);
     let first = rig.sent1();
     let inquiry = next_inquiry(&mut rig);
@@ -47,7 +46,7 @@ fn a_write_moves_as_soon_as_another_node_leads_and_keeps_its_stamp() {
 
 #[test]
 fn a_write_without_a_session_waits_for_its_answer_while_reads_move() {
-    let mut rig = upgraded(Rig::stateless());
+    let mut rig = with_inquiries(Rig::stateless());
     rig.call(1, put(None), None);
     let write = rig.sent1();
     rig.call(2, get(), None);
@@ -62,7 +61,7 @@ fn a_write_without_a_session_waits_for_its_answer_while_reads_move() {
 
 #[test]
 fn nodes_that_name_each_other_cause_no_storm() {
-    let mut rig = upgraded(Rig::stateless());
+    let mut rig = with_inquiries(Rig::stateless());
     rig.call(1, get(), None);
     rig.sent1();
     let first = next_inquiry(&mut rig);
@@ -74,7 +73,7 @@ fn nodes_that_name_each_other_cause_no_storm() {
 
 #[test]
 fn the_silence_adds_up_over_callers_that_give_up() {
-    let mut rig = upgraded(Rig::stateless());
+    let mut rig = with_inquiries(Rig::stateless());
     for call in 0..5 {
         rig.call(call, get(), Some(ms(50)));
         rig.wait(ms(50));
@@ -84,7 +83,7 @@ fn the_silence_adds_up_over_callers_that_give_up() {
 
 #[test]
 fn a_write_without_a_session_waits_for_a_slow_node_that_still_leads() {
-    let mut rig = upgraded(Rig::stateless());
+    let mut rig = with_inquiries(Rig::stateless());
     rig.call(1, put(None), None);
     let write = rig.sent1();
     // That is four times the timeout of an attempt.
@@ -99,14 +98,11 @@ fn a_write_without_a_session_waits_for_a_slow_node_that_still_leads() {
 /// Lets a second pass, in which nodes 2 and 3 say that node 1 leads. Returns the relayed connections that were dialled.
 fn dials_in_silence(rig: &mut Rig, answers_tests: bool) -> Vec<EndpointId> {
     rig.clerk.take_relayed_dials();
-    for node in 1..=3 {
-        let welcome = Welcome { level: RELAYS, ..welcome(node, &[1, 2, 3]) };
-        rig.step(Input::LinkUp { endpoint: rig.endpoint(node), welcome });
-    }
+    rig.gets_inquiries = true;
     for _ in 0..100 {
         rig.wait(ms(10));
         for inquiry in rig.sent() {
-            assert_eq!(inquiry.1.body, RequestBody::Admin(AdminRequest::Usage));
+            assert!(inquires(&inquiry.1), "{inquiry:?}");
             if inquiry.0 != 1 {
                 rig.answer(&inquiry, not_leader(Some(1)));
             } else if answers_tests {

@@ -3,11 +3,10 @@
 use super::*;
 use crate::logic::counters::{SKIPPED_BAD_RECORDS, TASK};
 use crate::logic::job::{Function, Job, Setup};
-use crate::logic::options::JobOptions;
 
 fn with_limit(mut test: TestCoordinator, limit: u64) -> TestCoordinator {
     let mut job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
-    job.add_options(JobOptions { max_bad_records: Some(limit), ..JobOptions::default() });
+    job.options.max_bad_records = Some(limit);
     let setup = Setup::new("1".into(), job, 2, 0);
     let plan = Plan { setup, splits: Vec::new(), skipped: Default::default() };
     test.core.set_plan(JOB, Arc::new(plan), FIRST);

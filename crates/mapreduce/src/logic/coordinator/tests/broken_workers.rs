@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::logic::job::{Function, Job, Setup};
-use quorate_logic::features::JOB_OPTIONS;
+use quorate_logic::features::OLDEST;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CAUSES: [Cause; 4] = [Cause::Function, Cause::Machine, Cause::Permanent, Cause::Unsuitable];
@@ -104,17 +104,17 @@ fn a_task_does_not_wait_for_a_worker_that_is_lost_has_no_slots_or_is_too_old() {
     test.report(1, &[], &[(map(1, 2), done())]);
     assert_eq!(test.to_start(1), [map(0, 2)]);
 
-    for (slots, level, repeats) in [(0, JOB_OPTIONS, true), (1, FIRST, true), (1, JOB_OPTIONS, false)] {
+    for (slots, level, repeats) in [(0, OLDEST, true), (1, FIRST, true), (1, OLDEST, false)] {
         let input = |state, level| Input::Report(WorkerReport { state, level }.encode());
         let mut test = TestCoordinator::new(1, 0);
         let job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
         let setup = Setup::new("1".into(), job, 1, 0);
         let plan = Plan { setup, splits: Vec::new(), skipped: Default::default() };
-        test.core.set_plan(JOB, Arc::new(plan), JOB_OPTIONS);
-        test.step(input(report(incarnation(1, 1), 1), JOB_OPTIONS));
+        test.core.set_plan(JOB, Arc::new(plan), OLDEST);
+        test.step(input(report(incarnation(1, 1), 1), OLDEST));
         test.step(input(report(incarnation(2, 1), slots), level));
         let ended = vec![(work(map(0, 1)), failed("once"))];
-        test.step(input(Report { ended, ..report(incarnation(1, 1), 1) }, JOB_OPTIONS));
+        test.step(input(Report { ended, ..report(incarnation(1, 1), 1) }, OLDEST));
         assert_eq!(test.to_start(1) == [map(0, 2)], repeats, "{slots} slots, level {level}");
     }
 }

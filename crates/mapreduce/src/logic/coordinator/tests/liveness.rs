@@ -4,7 +4,7 @@ use super::*;
 use crate::logic::job::{Function, Job, Setup};
 use crate::logic::split::{Compression, FileVersion, InputFile, Split};
 use crate::logic::table::MAX_LOSSES;
-use quorate_logic::features::{FIRST, JOB_OPTIONS};
+use quorate_logic::features::{FIRST, OLDEST};
 
 /// The bound for the rest of a history. On one worker with two slots, 17 tasks of at most 30 ticks take 270 ticks. They
 /// may run twice, if their output turns out to be lost at the end, and a worker counts as lost after 30 ticks.
@@ -151,12 +151,12 @@ fn a_worker_that_keeps_losing_a_task_does_not_fail_the_job_while_another_is_busy
 
 #[test]
 fn a_job_with_options_runs_only_on_workers_that_understand_them() {
-    let of_new_worker = |state| Input::Report(WorkerReport { state, level: JOB_OPTIONS }.encode());
+    let of_new_worker = |state| Input::Report(WorkerReport { state, level: OLDEST }.encode());
     let mut test = TestCoordinator::new(2, 0);
     let job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
     let setup = Setup::new("1".into(), job, 2, 0);
     let plan = Plan { setup, splits: Vec::new(), skipped: Default::default() };
-    test.core.set_plan(JOB, Arc::new(plan), JOB_OPTIONS);
+    test.core.set_plan(JOB, Arc::new(plan), OLDEST);
     assert_eq!(test.waits(), ["2 from map-0: no_worker"]);
     assert_eq!(test.report(1, &[], &[]), []);
     assert_eq!(test.waits(), ["2 from map-0: old_workers"]);
