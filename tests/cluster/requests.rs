@@ -271,6 +271,28 @@ async fn the_largest_bodies_of_the_smallest_elements_are_refused_within_the_memo
     node.assert_is_well().await;
 }
 
+#[tokio::test]
+async fn a_client_that_pauses_in_a_refused_body_still_gets_the_refusal() {
+    let node = SmallNode::start().await;
+    let send = async |address: &str, path: &str| {
+        let half = vec![b'{'; 10 << 20];
+        let head = format!(
+            "POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            2 * half.len()
+        );
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(&[head.as_bytes(), &half].concat()).await?;
+        sleep(Duration::from_millis(2200)).await;
+        stream.write_all(&half).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.map(|_| response)
+    };
+    for response in join_all([send(&node.http, "/v1/txn"), send(&node.etcd, "/v3/kv/txn")]).await {
+        let response = response.expect("the connection is not reset");
+        assert!(response.starts_with("HTTP/1.0 4"), "{response}");
+    }
+}
+
 /// Each of these requests is within the limits, and 30 times larger when it is decoded.
 #[tokio::test]
 async fn many_requests_of_small_elements_share_the_memory_for_requests() {

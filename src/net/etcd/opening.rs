@@ -53,10 +53,13 @@ impl Reader {
         wrong_port::is_native(&self.first)
     }
 
-    /// Reads until the client closes the connection, or sends nothing for `pause`.
-    pub(super) async fn discard(&mut self, pause: Duration) {
+    /// Reads until the client closes the connection, unless nothing arrives for `patience`. A client that does send
+    /// more is in the middle of a request, and may pause for longer.
+    pub(super) async fn discard(&mut self, patience: Duration) {
         let mut space = vec![0; 1024];
-        while let Ok(Ok(1..)) = timeout(pause, self.reader.read(&mut space)).await {}
+        if let Ok(Ok(1..)) = timeout(patience, self.reader.read(&mut space)).await {
+            while let Ok(1..) = self.reader.read(&mut space).await {}
+        }
     }
 }
 

@@ -150,7 +150,10 @@ async fn discard_input(mut socket: impl AsyncRead + AsyncWrite + Unpin) {
     // The library has not done this if the connection has failed.
     let _ = socket.shutdown().await;
     let mut buffer = vec![0; BUFFER_BYTES / 8];
-    while let Ok(Ok(1..)) = timeout(BRIEF_TIMEOUT, socket.read(&mut buffer)).await {}
+    // A client that does send more is in the middle of its body, and may pause for longer.
+    if let Ok(Ok(1..)) = timeout(BRIEF_TIMEOUT, socket.read(&mut buffer)).await {
+        while let Ok(1..) = socket.read(&mut buffer).await {}
+    }
 }
 
 #[cfg(test)]
