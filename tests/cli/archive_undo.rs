@@ -312,8 +312,10 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
         "quorate put app/a bad; quorate put app/b bad; for key in c d e; do quorate del app/$key; done";
     shell.run(fill);
     let since = now(&shell);
-    save(&shell, mistake);
+    shell.run(mistake);
     let until = now(&shell);
+    // The archive must reach beyond that time.
+    save(&shell, "quorate put web/0 1");
     let undo = format!("quorate undo --prefix app/ --since {since} --until {until} --backup saved/ --yes");
 
     let twin = Cluster::launch(2, &[1], "", |_| {});
@@ -344,7 +346,7 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
         assert_eq!(shell.report(&undo)["unproven"], 2);
         assert_eq!(contents(&shell), "a=old b=later e=old");
         let (shown, said) = shell.outputs(&format!("quorate history --since {since} --backup saved/"));
-        assert_eq!(shown.lines().count(), 5);
+        assert_eq!(shown.lines().count(), 6);
         let rest = shell.run(&format!("quorate history {}", suggested(&said, "--backup")));
         assert_eq!(rest.lines().count(), 9);
         assert_eq!(shell.run("quorate history --backup saved/"), rest);

@@ -216,7 +216,7 @@ mod tests {
     }
 
     fn with_admin() -> Roster {
-        let admin = User { token: "secret".to_owned(), access: Access { admin: true, ..Access::default() } };
+        let admin = User { token: "0".repeat(64), access: Access { admin: true, ..Access::default() } };
         Roster { users: [("admin".to_owned(), admin)].into(), ..Roster::default() }
     }
 
@@ -259,8 +259,8 @@ mod tests {
     #[test]
     fn the_names_and_tokens_of_other_users_are_refused() {
         let refusal = |name, token| only("db", name, token).check(&with_admin()).expect_err("it is refused");
-        assert!(refusal("admin", "secret").contains("added in another way"));
-        assert!(refusal("ann", "secret").contains("the same token"));
+        assert!(refusal("admin", "0").contains("added in another way"));
+        assert!(refusal("ann", "0").contains("the same token"));
     }
 
     #[test]
