@@ -33,7 +33,7 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yml
     with:
-      steps: default containers seeds
+      steps: default release buckets containers seeds
 
   # Without a cache, so that a release is made only from its sources.
   build:
