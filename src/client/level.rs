@@ -31,7 +31,7 @@ pub(crate) struct Level {
     pub after: Option<Bytes>,
     pub limit: usize,
     pub keys_only: bool,
-    /// If not 0, values are truncated to this many bytes.
+    /// The length in bytes to which values are truncated; 0 for whole values.
     pub value_bytes: u32,
     /// Whether a lock's queue is listed as one entry (its first key), in the folder that contains the lock's name.
     pub joins_queues: bool,

@@ -38,6 +38,28 @@ fn steps<const N: usize>(heading: &str) -> [String; N] {
 }
 
 #[tokio::test]
+async fn a_scheduled_backup_that_fails_deletes_nothing() {
+    let (_cluster, _spare, operator) = start().await;
+    let backup = "quorate backup 'b s/' --keep";
+    operator.run(&format!("{backup} 2; {backup} 2; touch 'b s/quorate-by-hand.backup'"));
+    let list = || operator.run("ls 'b s'");
+    let before = list();
+    for (script, expected) in [
+        (format!("{backup} 0"), 2),
+        (format!("{backup} 1 --endpoints $DRILL --timeout 100ms"), 3),
+        (format!("flock 'b s/.lock' {backup} 1"), 1),
+    ] {
+        operator.ends(&script, expected);
+        assert_eq!(list(), before, "{script}");
+    }
+
+    operator.run(&format!("{backup} 2"));
+    let (_, kept) = before.split_once('\n').expect("there are three files");
+    let after = list();
+    assert!(after.lines().count() == 3 && kept.lines().all(|name| after.contains(name)), "{after}");
+}
+
+#[tokio::test]
 async fn a_drill_restores_a_scheduled_backup() {
     let (_cluster, _spare, operator) = start().await;
     operator.run("quorate backup backups/ --keep 1");

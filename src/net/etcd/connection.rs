@@ -54,7 +54,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection that has ended may take to send its last bytes.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A client of HTTP/1 that sends nothing for this time is idle. It does not notice the end, or close.
+/// How long a closing connection of HTTP/1 waits for more of a refused body. An idle client never closes its side.
 const LINGER_PAUSE: Duration = Duration::from_millis(500);
 
 const TOKEN: HeaderName = HeaderName::from_static("token");

@@ -49,7 +49,7 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
-    /// The router decides with it whose maps to take, and each connection and actor needs both.
+    /// The shared state of the node. The router needs it to decide which cluster maps to accept.
     pub(crate) context: NodeContext,
 }
 

@@ -35,7 +35,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Survey {
     pub(crate) map: Option<ClusterMap>,
     pub(crate) asked: Vec<NodeResponse<NodeStatus>>,
-    /// Only of the nodes that have answered.
+    /// The integrity records of the nodes that have answered.
     pub(crate) integrity: BTreeMap<NodeId, Integrity>,
     pub(crate) health: Health,
     /// Whether the disks have had the time for their tests, so that unknown health is a problem.

@@ -60,10 +60,12 @@ TEST = """
 
 # The recordings of formats that releases still read, but no longer write.
 UNWRITTEN = ["backup-2"]
+# 0.8.0, the first release that can share a cluster with the present program.
+OLDEST_PEER = "ed40f96"
 
 
 def recorded() -> list[str]:
-    """Returns the releases that can share a cluster with the present program, from the first to the last."""
+    """Returns the recorded releases, from the first to the last."""
     return sorted((file.parent.name for file in RELEASES.glob("*/release.json")), key=build.position)
 
 
@@ -155,7 +157,8 @@ def build_all(commits: list[str], binaries: dict[str, Path]) -> tuple[list[Progr
     if not known:
         raise Failure(f"{RELEASES} has no release")
     new = build.present(binaries.get("present"))
-    releases = [build.release(commit, binaries.get(commit)) for commit in commits or known]
+    chosen = commits or known[known.index(OLDEST_PEER) :]
+    releases = [build.release(commit, binaries.get(commit)) for commit in chosen]
     for old in releases:
         machine.link(old)
         remote.link(old)
@@ -194,7 +197,7 @@ def main() -> None:
     ]:
         mode = modes.add_parser(name, help=purpose)
         which = mode.add_mutually_exclusive_group()
-        which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: all releases")
+        which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: from 0.8.0 on")
         which.add_argument("--last", action="store_true", help="only the last release")
         mode.add_argument(
             "--binary",

@@ -23,7 +23,7 @@ pub const SUCCESS: &str = "_SUCCESS";
 
 /// A job as the user describes it. Serializable, so that it can be stored and sent to workers.
 ///
-/// It may gain fields, so begin with [`Job::new`].
+/// Later releases may add fields, so create a job with [`Job::new`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "StoredJob", into = "StoredJob")]
 pub struct Job {

@@ -1,4 +1,4 @@
-//! The options of a job that programs set through the methods of `Job`, or not at all.
+//! The options of a job that only the methods of `Job` and the commands of Quorate set.
 
 use super::csv_split::CsvSplit;
 use super::key_fields::KeyFields;

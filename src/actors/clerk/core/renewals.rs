@@ -8,7 +8,7 @@ use crate::logic::kv::op::{Command, LeaseId, OpResult, Reply};
 use crate::messages::call::Renewed;
 use crate::messages::client::Answer;
 
-/// A round takes no further request once it has this many leases.
+/// The number of leases at which a round stops taking requests.
 const MAX_LEASES: usize = 16 * caps::RENEWALS;
 
 /// The renewals of one user in one shard that are sent together.

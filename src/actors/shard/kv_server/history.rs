@@ -1,4 +1,4 @@
-//! The feature level and the history of the store: raising the one, limiting the other, and requests that need them.
+//! Raises the feature level of the store, limits its history, and checks the requests that need either.
 
 use std::time::Duration;
 
