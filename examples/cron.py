@@ -13,7 +13,7 @@ import quorate
 
 
 def job(held: quorate.Held, period: int) -> None:
-    # Writes through `held` are fenced: a process that was paused and has been replaced cannot make them.
+    # The writes of a job are fenced: a process that was paused and has been replaced cannot make them.
     held.put("jobs/last-period", str(period))
     print("running the job of period", period, flush=True)
 

@@ -22,13 +22,10 @@ async fn main() -> Result<(), Error> {
 async fn count(client: &Client, key: &str) -> Result<u64, Error> {
     loop {
         let found = client.get(key).await?;
-        let (old, version) = match &found {
-            Some(found) => (String::from_utf8_lossy(&found.value).parse().unwrap_or(0_u64), found.version),
-            None => (0, 0),
-        };
-        match client.put_if(key, (old + 1).to_string(), version).await {
-            Err(Error::VersionMismatch { .. } | Error::NotFound { .. }) => {}
-            outcome => return outcome.map(|_| old + 1),
+        let old = found.as_ref().and_then(|found| String::from_utf8_lossy(&found.value).parse().ok());
+        let new = old.unwrap_or(0_u64) + 1;
+        if client.put_if_unchanged(key, new.to_string(), found.as_ref()).await? {
+            return Ok(new);
         }
     }
 }

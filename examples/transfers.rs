@@ -36,7 +36,7 @@ async fn main() -> Result<(), Error> {
 
     // Without `atomic`, the listing could show one half of a transfer that another copy of this program makes.
     let mut total = 0;
-    for account in client.atomic().pages(Range::prefix(PREFIX)).all().await? {
+    for account in client.pages(Range::prefix(PREFIX)).all().await? {
         total += parse(&account.value)?;
     }
     println!("total: {total}");

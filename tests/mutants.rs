@@ -181,6 +181,7 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
         LatePrepareReserves | ReadsPassReservations | ReservedKeysExpire | AnswersBeforeDecision => {
             &[TRANSACTIONS, RESERVATIONS]
         }
+        DeletesLocks | IgnoresOuterLocks | TrustsFirstRevisions => &[TRANSACTIONS],
         AnswersLapsedReads | ReadsNeverLapse | NeverRelays | WritesWhileReadOnly => &[RESERVATIONS, PROGRESS],
         CopiesWhileWritable | LeavesLockEntries => &[COPIES],
         GivesUpOnPassingLimits | LeavesPermissions | OpensBesideOriginal | RetractsUsedCopies => &[PLANS],

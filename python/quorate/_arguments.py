@@ -131,6 +131,10 @@ def put(name: Key, data: Value, ttl: Seconds | None, keep_ttl: bool) -> Change:
     return key(name), value(data), optional_milliseconds(ttl, "ttl"), bool(keep_ttl)
 
 
+def atomic(choice: bool | None) -> bool | None:
+    return None if choice is None else bool(choice)
+
+
 def puts(pairs: Pairs, ttl: Seconds | None) -> list[Change]:
     items: Iterable[Any] = pairs.items() if isinstance(pairs, Mapping) else pairs
     changes = []

@@ -116,7 +116,7 @@ class AsyncClient(BaseClient, AsyncKeys):
 
     async def _ephemeral(self, name: bytes, value: bytes, ttl_ms: int, is_exclusive: bool) -> AsyncEphemeral:
         channel = async_channel(self._link)
-        call = channel.native.ephemeral(self._scope, name, value, ttl_ms, is_exclusive)
+        call = channel.native.ephemeral(self._change_scope, name, value, ttl_ms, is_exclusive)
         await channel.run_async(call)
         return AsyncEphemeral(channel, self._scope, name, ttl_ms / 1000, call)
 

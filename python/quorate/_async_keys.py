@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
+from ._errors import listing
 from ._link import async_channel
 from ._records import Change, Record, change_of
-from ._requests import Scoped, warn_of_listed_lock
+from ._requests import Scoped
 from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
 if TYPE_CHECKING:
@@ -43,10 +44,10 @@ class AsyncKeys(Scoped):
         channel = async_channel(self._link)
         return await channel.run_async(channel.native.get(self._scope, check.key(key)))
 
-    async def get_many(self, keys: Iterable[Key], *, atomic: bool = False) -> builtins.list[Record | None]:
-        """Returns the record of each key, or None. With `atomic`, all are read at one moment, in a transaction."""
+    async def get_many(self, keys: Iterable[Key], *, atomic: bool | None = None) -> builtins.list[Record | None]:
+        """Returns the record of each key, or None. They show one state, unless `atomic=False` or reads are stale."""
         channel = async_channel(self._link)
-        return [*await channel.run_async(channel.native.get_many(self._scope, check.keys(keys), bool(atomic)))]
+        return [*await channel.run_async(channel.native.get_many(self._scope, check.keys(keys), check.atomic(atomic)))]
 
     async def put(
         self,
@@ -62,8 +63,8 @@ class AsyncKeys(Scoped):
         """Puts a value, and returns the new version of the key. Raises `Conflict` if the condition does not hold.
 
         Args:
-            ttl: The key expires after this time. Without it, the key stays, even if it had a time to live.
-            keep_ttl: The key keeps its time to live, or stays ephemeral.
+            ttl: The key expires after this time. Without it, the key stays, unless it is ephemeral in this process.
+            keep_ttl: The key keeps its time to live, or its lease.
             if_unchanged: Only if the key is still what `get` has returned, which may be None.
             if_value: Only if the key has this value.
             if_absent: Only if the key does not exist.
@@ -71,12 +72,12 @@ class AsyncKeys(Scoped):
         change = check.put(key, value, ttl, keep_ttl)
         condition = check.condition(change[0], if_unchanged, if_value, if_absent)
         channel = async_channel(self._link)
-        return await channel.run_async(channel.native.write(self._scope, change, condition))
+        return await channel.run_async(channel.native.write(self._change_scope, change, condition))
 
     async def put_many(self, values: Pairs, *, ttl: Seconds | None = None) -> None:
         """Puts the keys and values of a dict in one transaction, so all or none. With `ttl`, each of them expires."""
         channel = async_channel(self._link)
-        await channel.run_async(channel.native.commit(self._scope, [], check.puts(values, ttl)))
+        await channel.run_async(channel.native.commit(self._change_scope, [], check.puts(values, ttl)))
 
     async def delete(
         self, key: Key, *, if_unchanged: Record | Unset | None = UNSET, if_value: Value | Unset = UNSET
@@ -85,12 +86,14 @@ class AsyncKeys(Scoped):
         change = check.deletion(key)
         condition = check.condition(change[0], if_unchanged, if_value)
         channel = async_channel(self._link)
-        return bool(await channel.run_async(channel.native.write(self._scope, change, condition)))
+        return bool(await channel.run_async(channel.native.write(self._change_scope, change, condition)))
 
     async def delete_prefix(self, prefix: Key) -> int:
         """Deletes all keys with a prefix in one transaction, and returns their number."""
         channel = async_channel(self._link)
-        return await channel.run_async(channel.native.delete_prefix(self._scope, check.key(prefix, "the prefix")))
+        return await channel.run_async(
+            channel.native.delete_prefix(self._change_scope, check.key(prefix, "the prefix"))
+        )
 
     async def incr(self, key: Key, by: int = 1, *, ttl: Seconds | None = None) -> int:
         """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
@@ -99,18 +102,20 @@ class AsyncKeys(Scoped):
         """
         ttl_ms = check.optional_milliseconds(ttl, "ttl")
         channel = async_channel(self._link)
-        return await channel.run_async(channel.native.incr(self._scope, check.key(key), check.increment(by), ttl_ms))
+        return await channel.run_async(
+            channel.native.incr(self._change_scope, check.key(key), check.increment(by), ttl_ms)
+        )
 
     async def append(self, key: Key, value: Value) -> int:
         """Appends to a value, and returns the new version of the key. A missing key counts as empty."""
         channel = async_channel(self._link)
-        return await channel.run_async(channel.native.append(self._scope, check.key(key), check.value(value)))
+        return await channel.run_async(channel.native.append(self._change_scope, check.key(key), check.value(value)))
 
     async def expire(self, key: Key, ttl: Seconds | None) -> bool:
         """Makes a key expire after this time, or never with None. Returns whether the key exists."""
         channel = async_channel(self._link)
         return await channel.run_async(
-            channel.native.expire(self._scope, check.key(key), check.optional_milliseconds(ttl, "ttl"))
+            channel.native.expire(self._change_scope, check.key(key), check.optional_milliseconds(ttl, "ttl"))
         )
 
     async def count(self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None) -> int:
@@ -133,7 +138,7 @@ class AsyncKeys(Scoped):
         end: Key | None = None,
         limit: int | None = None,
         keys_only: bool = False,
-        atomic: bool = False,
+        atomic: bool | None = None,
     ) -> AsyncIterator[Record]:
         """Yields the keys with a prefix in byte order. They are read in pages, as the loop needs them.
 
@@ -142,23 +147,24 @@ class AsyncKeys(Scoped):
             end: The key after the last one.
             limit: At most this many keys.
             keys_only: The values are empty.
-            atomic: All shards are read at one moment, which costs a transaction.
+            atomic: False is cheaper, but may show a part of a transaction. By default, the keys show one state, and
+                the loop raises `HistoryLost` if the cluster forgets that state before the last page.
         """
         bounds = check.bounds(prefix, start, end)
-        return self._list(bounds, check.page_size(limit), limit, bool(keys_only), bool(atomic))
+        return self._list(bounds, check.page_size(limit), limit, bool(keys_only), check.atomic(atomic))
 
     async def _list(
-        self, bounds: Bounds, page_size: int, limit: int | None, keys_only: bool, atomic: bool
+        self, bounds: Bounds, page_size: int, limit: int | None, keys_only: bool, atomic: bool | None
     ) -> AsyncIterator[Record]:
         channel = async_channel(self._link)
         pages = channel.native.pages(self._scope, bounds, page_size, keys_only, atomic)
         await channel.run_async(pages)
-        while limit != 0 and (page := await channel.run_async(channel.native.next(pages.id))) is not None:
-            warn_of_listed_lock(channel, bounds[0], page)
-            for record in page[:limit]:
-                yield record
-            if limit is not None:
-                limit = max(limit - len(page), 0)
+        with listing():
+            while limit != 0 and (page := await channel.run_async(channel.native.next(pages.id))) is not None:
+                for record in page[:limit]:
+                    yield record
+                if limit is not None:
+                    limit = max(limit - len(page), 0)
 
     async def transact(
         self, function: Callable[Concatenate[AsyncTransaction, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
@@ -171,7 +177,7 @@ class AsyncKeys(Scoped):
         channel = async_channel(self._link)
         with contextlib.closing(Attempts(self._scope)) as attempts:
             while True:
-                txn = AsyncTransaction(channel, self._scope)
+                txn = AsyncTransaction(channel, self._change_scope)
                 try:
                     running = function(txn, *args, **kwargs)
                     if not inspect.isawaitable(running):

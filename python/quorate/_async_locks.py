@@ -45,6 +45,7 @@ class Entering(Coroutine[Any, Any, C]):
 
     async def __aenter__(self) -> C:
         self._entered = await self._coroutine
+        await self._entered.__aenter__()
         return self._entered
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -90,9 +91,10 @@ class AsyncHeld(BaseHeld, AsyncKeys):
             self._raise_lost()
 
     async def __aenter__(self) -> AsyncHeld:
-        return self
+        return self._enter()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._exit()
         if kind is None:
             await self.release()
         elif call := self._start_release():
@@ -138,7 +140,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
         statement = awaiting_frame()
         held = await self._acquire(current_task(), self._timeout)
         self._entered[held] = statement
-        return held
+        return held._enter()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self._leave(current_task(), awaiting_frame()).__aexit__(kind)

@@ -110,7 +110,7 @@ class Client(BaseClient, Keys):
         name = check.key(key)
         channel = self._link.channel()
         call = channel.native.ephemeral(
-            self._scope, name, check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive)
+            self._change_scope, name, check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive)
         )
         channel.run(call)
         return Ephemeral(channel, self._scope, name, ttl, call)

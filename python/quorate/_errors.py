@@ -1,5 +1,7 @@
 """The exceptions. They differ in what the caller should do next."""
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from ._records import Record
@@ -43,7 +45,7 @@ class LockLost(Error):
 
 
 class HistoryLost(Error):
-    """The cluster no longer has the changes that a watch needs. With `initial=True`, a watch lists the keys again."""
+    """The cluster no longer has the changes that a watch needs, or the state that a listing has begun to show."""
 
 
 class PermissionDenied(Error):
@@ -67,7 +69,6 @@ REMEDIES: dict[type[Error], str] = {
     Unavailable: "; nothing was changed, so check the endpoints and `quorate status`, and try again",
     LockUnavailable: "; check the endpoints and `quorate status`, or raise the timeout",
     Conflict: "; nothing was changed, and `.current` of this exception has the key as it is now",
-    LockLost: "; stop the work that it protects",
     HistoryLost: "; watch with initial=True, which lists the keys again; progress= keeps a saved cursor current",
 }
 
@@ -83,3 +84,15 @@ def error_of(name: str, message: str, detail: Any) -> Error:
     if isinstance(error, Conflict):
         error.current = detail
     return error
+
+
+@contextlib.contextmanager
+def listing() -> Iterator[None]:
+    """Gives the loss of a listing's state its own remedy, instead of that of a watch."""
+    try:
+        yield
+    except HistoryLost:
+        raise HistoryLost(
+            "the listing is incomplete, because the history was compacted before its last page; list the keys again,"
+            " read them at once with list(), or pass atomic=False"
+        ) from None

@@ -17,10 +17,10 @@ from ._arguments import UNSET, Key, Seconds, Unset, Value
 from ._errors import Closed, LockLost, LockTimeout
 from ._link import Channel, Link
 from ._records import key_text
-from ._requests import Scoped
+from ._requests import ENTERED, Scoped
 
 if TYPE_CHECKING:
-    from ._native import Call, Fence, Scope
+    from ._native import Acquired, Call, Scope
 
 H = TypeVar("H", bound="BaseHeld")
 
@@ -38,15 +38,29 @@ class BaseHeld(Scoped):
     fence: str
     """Lets other processes write under this lock, with `Client.fenced` or `quorate put --fence`."""
 
-    def __init__(self, channel: Channel, scope: Scope, name: str, call: Call[object], fence: Fence) -> None:
+    def __init__(self, channel: Channel, scope: Scope, name: str, call: Call[object], fence: Acquired) -> None:
         # A stale read could miss a write of the previous holder.
-        super().__init__(channel, (scope[0], False, fence, call.id))
+        super().__init__(channel, (scope[0], False, fence[:2], call.id, scope[4]))
         self.name = name
         self.token = fence[1]
         self.fence = f"{key_text(fence[0])}:{self.token}"
         self._call = call
         self._is_released = False
         self._is_abandoned = False
+        self._outer = fence[2].decode()
+        self._was_lost = False
+
+    def _enter(self: H) -> H:
+        """Makes the changes of this thread or task carry the fence, through whichever client."""
+        ENTERED.set((*(held for held in ENTERED.get() if held._fences_block()), self))
+        return self
+
+    def _exit(self) -> None:
+        ENTERED.set(tuple(held for held in ENTERED.get() if held is not self))
+
+    def _fences_block(self) -> bool:
+        """Tasks that the block has started keep the fence of a lost lock, but not that of a released one."""
+        return not self._is_released or self._was_lost
 
     def _keep(self: H) -> H:
         """Not for `with lock`: if a signal interrupts its exit, the garbage collector still releases the lock."""
@@ -56,6 +70,7 @@ class BaseHeld(Scoped):
     def _start_release(self) -> Call[bool] | None:
         if self._is_released:
             return None
+        self._was_lost = not self._call.is_held()
         self._is_released = True
         self._link.holders.pop(self.name, None)
         return self._link.release(self._call.id)
@@ -66,6 +81,7 @@ class BaseHeld(Scoped):
         self._start_release()
 
     def _raise_lost(self) -> NoReturn:
+        self._was_lost = True
         raise LockLost(
             f"the lock {self.name!r} was lost before its release, so another holder may have run at the same time;"
             " check the work that was not fenced"
@@ -171,7 +187,7 @@ class BaseLock(Generic[H]):
     def _patience(self, timeout: Seconds | Unset | None) -> float | None:
         return self._timeout if timeout is UNSET else check.patience(timeout)
 
-    def _start(self, channel: Channel, waiter: object, patience: float | None) -> Call[Fence | None]:
+    def _start(self, channel: Channel, waiter: object, patience: float | None) -> Call[Acquired | None]:
         self._waits.check(self.name)
         if patience is None and self._limit == 1 and channel.holders.get(self.name, UNSET) == waiter:
             text = f"this thread or task waits for the lock {self.name!r}, which it holds; locks are not reentrant"
@@ -180,7 +196,7 @@ class BaseLock(Generic[H]):
         patience_ms = None if patience is None else math.ceil(patience * 1000)
         return channel.native.acquire(self._scope, self._name, owner, self._ttl_ms, patience_ms, self._limit)
 
-    def _hold(self, channel: Channel, caller: object, call: Call[object], fence: Fence) -> H:
+    def _hold(self, channel: Channel, caller: object, call: Call[object], fence: Acquired) -> H:
         for old in self._acquired.copy():
             if old._is_released:
                 self._acquired.pop(old, None)
@@ -218,6 +234,7 @@ class BaseLock(Generic[H]):
             held = own[-1] if own else next(iter(entered))
             if self._entered.pop(held, None) is not None:
                 break
+        held._exit()
         if held._is_released:
             # The block may have released the lock for a while.
             for other, holder in self._acquired.copy().items():
@@ -254,9 +271,9 @@ class BaseElection:
         return f"<quorate.{type(self).__name__} {self.name!r}>"
 
 
-class BaseEphemeral:
+class BaseEphemeral(Scoped):
     def __init__(self, channel: Channel, scope: Scope, key: bytes, ttl: Seconds, call: Call[None]) -> None:
-        self._scope = scope
+        super().__init__(channel, scope)
         self._channel = channel
         self._call = call
         self._ttl = check.seconds(ttl, "ttl")
@@ -265,7 +282,7 @@ class BaseEphemeral:
         channel.keep(call)
 
     def _start_set(self, value: Value) -> Call[None]:
-        return self._channel.native.set(self._scope, self._call.id, check.value(value))
+        return self._channel.native.set(self._change_scope, self._call.id, check.value(value))
 
     def __repr__(self) -> str:
         return f"<quorate.{type(self).__name__} {self.key!r}>"

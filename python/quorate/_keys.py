@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
+from ._errors import listing
 from ._records import Change, Record, change_of
-from ._requests import Scoped, warn_of_listed_lock
+from ._requests import Scoped
 from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
 if TYPE_CHECKING:
@@ -43,10 +44,10 @@ class Keys(Scoped):
         channel = self._link.channel()
         return channel.run(channel.native.get(self._scope, check.key(key)))
 
-    def get_many(self, keys: Iterable[Key], *, atomic: bool = False) -> builtins.list[Record | None]:
-        """Returns the record of each key, or None. With `atomic`, all are read at one moment, in a transaction."""
+    def get_many(self, keys: Iterable[Key], *, atomic: bool | None = None) -> builtins.list[Record | None]:
+        """Returns the record of each key, or None. They show one state, unless `atomic=False` or reads are stale."""
         channel = self._link.channel()
-        return [*channel.run(channel.native.get_many(self._scope, check.keys(keys), bool(atomic)))]
+        return [*channel.run(channel.native.get_many(self._scope, check.keys(keys), check.atomic(atomic)))]
 
     def put(
         self,
@@ -62,8 +63,8 @@ class Keys(Scoped):
         """Puts a value, and returns the new version of the key. Raises `Conflict` if the condition does not hold.
 
         Args:
-            ttl: The key expires after this time. Without it, the key stays, even if it had a time to live.
-            keep_ttl: The key keeps its time to live, or stays ephemeral.
+            ttl: The key expires after this time. Without it, the key stays, unless it is ephemeral in this process.
+            keep_ttl: The key keeps its time to live, or its lease.
             if_unchanged: Only if the key is still what `get` has returned, which may be None.
             if_value: Only if the key has this value.
             if_absent: Only if the key does not exist.
@@ -71,24 +72,24 @@ class Keys(Scoped):
         change = check.put(key, value, ttl, keep_ttl)
         condition = check.condition(change[0], if_unchanged, if_value, if_absent)
         channel = self._link.channel()
-        return channel.run(channel.native.write(self._scope, change, condition))
+        return channel.run(channel.native.write(self._change_scope, change, condition))
 
     def put_many(self, values: Pairs, *, ttl: Seconds | None = None) -> None:
         """Puts the keys and values of a dict in one transaction, so all or none. With `ttl`, each of them expires."""
         channel = self._link.channel()
-        channel.run(channel.native.commit(self._scope, [], check.puts(values, ttl)))
+        channel.run(channel.native.commit(self._change_scope, [], check.puts(values, ttl)))
 
     def delete(self, key: Key, *, if_unchanged: Record | Unset | None = UNSET, if_value: Value | Unset = UNSET) -> bool:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
         change = check.deletion(key)
         condition = check.condition(change[0], if_unchanged, if_value)
         channel = self._link.channel()
-        return bool(channel.run(channel.native.write(self._scope, change, condition)))
+        return bool(channel.run(channel.native.write(self._change_scope, change, condition)))
 
     def delete_prefix(self, prefix: Key) -> int:
         """Deletes all keys with a prefix in one transaction, and returns their number."""
         channel = self._link.channel()
-        return channel.run(channel.native.delete_prefix(self._scope, check.key(prefix, "the prefix")))
+        return channel.run(channel.native.delete_prefix(self._change_scope, check.key(prefix, "the prefix")))
 
     def incr(self, key: Key, by: int = 1, *, ttl: Seconds | None = None) -> int:
         """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
@@ -97,17 +98,19 @@ class Keys(Scoped):
         """
         ttl_ms = check.optional_milliseconds(ttl, "ttl")
         channel = self._link.channel()
-        return channel.run(channel.native.incr(self._scope, check.key(key), check.increment(by), ttl_ms))
+        return channel.run(channel.native.incr(self._change_scope, check.key(key), check.increment(by), ttl_ms))
 
     def append(self, key: Key, value: Value) -> int:
         """Appends to a value, and returns the new version of the key. A missing key counts as empty."""
         channel = self._link.channel()
-        return channel.run(channel.native.append(self._scope, check.key(key), check.value(value)))
+        return channel.run(channel.native.append(self._change_scope, check.key(key), check.value(value)))
 
     def expire(self, key: Key, ttl: Seconds | None) -> bool:
         """Makes a key expire after this time, or never with None. Returns whether the key exists."""
         channel = self._link.channel()
-        return channel.run(channel.native.expire(self._scope, check.key(key), check.optional_milliseconds(ttl, "ttl")))
+        return channel.run(
+            channel.native.expire(self._change_scope, check.key(key), check.optional_milliseconds(ttl, "ttl"))
+        )
 
     def count(self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None) -> int:
         """Returns the number of keys that `list` would yield."""
@@ -128,7 +131,7 @@ class Keys(Scoped):
         end: Key | None = None,
         limit: int | None = None,
         keys_only: bool = False,
-        atomic: bool = False,
+        atomic: bool | None = None,
     ) -> Iterator[Record]:
         """Yields the keys with a prefix in byte order. They are read in pages, as the loop needs them.
 
@@ -137,18 +140,21 @@ class Keys(Scoped):
             end: The key after the last one.
             limit: At most this many keys.
             keys_only: The values are empty.
-            atomic: All shards are read at one moment, which costs a transaction.
+            atomic: False is cheaper, but may show a part of a transaction. By default, the keys show one state, and
+                the loop raises `HistoryLost` if the cluster forgets that state before the last page.
         """
         bounds = check.bounds(prefix, start, end)
-        return itertools.islice(self._list(bounds, check.page_size(limit), bool(keys_only), bool(atomic)), limit)
+        return itertools.islice(
+            self._list(bounds, check.page_size(limit), bool(keys_only), check.atomic(atomic)), limit
+        )
 
-    def _list(self, bounds: Bounds, page_size: int, keys_only: bool, atomic: bool) -> Iterator[Record]:
+    def _list(self, bounds: Bounds, page_size: int, keys_only: bool, atomic: bool | None) -> Iterator[Record]:
         channel = self._link.channel()
         pages = channel.native.pages(self._scope, bounds, page_size, keys_only, atomic)
         channel.run(pages)
-        while (page := channel.run(channel.native.next(pages.id))) is not None:
-            warn_of_listed_lock(channel, bounds[0], page)
-            yield from page
+        with listing():
+            while (page := channel.run(channel.native.next(pages.id))) is not None:
+                yield from page
 
     def transact(self, function: Callable[Concatenate[Transaction, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls `function(txn, *args, **kwargs)` as one transaction over any shards, and returns its result.
@@ -159,7 +165,7 @@ class Keys(Scoped):
         channel = self._link.channel()
         with contextlib.closing(Attempts(self._scope)) as attempts:
             while True:
-                txn = Transaction(channel, self._scope)
+                txn = Transaction(channel, self._change_scope)
                 try:
                     result = function(txn, *args, **kwargs)
                 except Exception as error:

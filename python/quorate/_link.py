@@ -41,7 +41,6 @@ class Channel:
         # The client may be gone, and have left a lock or an ephemeral key.
         self.is_default = False
         self.is_redirected = False
-        self.has_warned_of_lock = False
         self.generation = generation()
         self.idle_wakers: list[Waker] = []
         self.was_closed_at_exit = False

@@ -39,9 +39,10 @@ class Held(BaseHeld, Keys):
             self._raise_lost()
 
     def __enter__(self) -> Held:
-        return self
+        return self._enter()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._exit()
         if kind is None:
             self.release()
         elif call := self._start_release():
@@ -82,7 +83,7 @@ class Lock(BaseLock[Held]):
     def __enter__(self) -> Held:
         held = self._require(self._claim(self._timeout), self._timeout)
         self._entered[held] = sys._getframe(1)
-        return held
+        return held._enter()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._leave(threading.get_ident(), sys._getframe(1)).__exit__(kind)

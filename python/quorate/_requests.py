@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import copy
-import itertools
 import os
-import re
-import warnings
 from collections.abc import Iterable
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, TypeVar
 
 from . import _arguments as check
@@ -15,37 +13,29 @@ from ._arguments import UNSET, Seconds, Unset
 from ._errors import OutcomeUnknown
 from ._link import Channel, Link
 from ._native import resolve
-from ._records import Record, key_text
 
 if TYPE_CHECKING:
+    from ._holds import BaseHeld
     from ._native import Call, Scope
 
 S = TypeVar("S", bound="BaseClient")
 
-# The end of the key of a lock's holder or waiter, after the name and one slash.
-LOCK_ENTRY = re.compile(r"/\d+:\d+")
-
-
-def warn_of_listed_lock(channel: Channel, start: bytes, page: list[Record]) -> None:
-    """With one shard, the queue of the lock `jobs` is among the keys in `jobs/`."""
-    if channel.has_warned_of_lock or not start.endswith(b"/"):
-        return
-    folder = key_text(start)
-    # The page is sorted, and "0" follows "/".
-    for record in itertools.takewhile(lambda record: record.key < folder + "0", page):
-        if LOCK_ENTRY.fullmatch(record.key, len(folder)):
-            channel.has_warned_of_lock = True
-            name = folder[:-1]
-            text = f"the keys in {folder!r} include those of the lock {name!r}; rename the lock, as in 'locks/{name}'"
-            text += ", but stop all its users first, because two names do not exclude each other"
-            warnings.warn(text, RuntimeWarning, stacklevel=3)
-            return
+# The locks whose `with` blocks enclose the running code. A task inherits those of the code that has started it.
+ENTERED: ContextVar[tuple[BaseHeld, ...]] = ContextVar("quorate.entered", default=())
 
 
 class Scoped:
     def __init__(self, link: Link | Channel, scope: Scope) -> None:
         self._link = link
         self._scope = scope
+
+    @property
+    def _change_scope(self) -> Scope:
+        """The scope of a change, which carries the fences of the enclosing `with` blocks."""
+        entered = ENTERED.get()
+        if not entered or self._scope[4] is None:
+            return self._scope
+        return *self._scope[:4], tuple(held._outer for held in entered if held._fences_block())
 
 
 class BaseClient(Scoped):
@@ -81,7 +71,7 @@ class BaseClient(Scoped):
             if not all(isinstance(endpoint, str) for endpoint in endpoints):
                 raise TypeError(f"endpoints must be strings such as 'host:7101', not {endpoints!r}")
             endpoints = ",".join(endpoints)
-        scope = (check.optional_milliseconds(timeout, "timeout"), False, None, None)
+        scope = (check.optional_milliseconds(timeout, "timeout"), False, None, None, ())
         settings, token_file = resolve(endpoints, certificates, token, token_file, login)
         super().__init__(Link(settings, token_file, is_default=endpoints is None), scope)
 
@@ -90,17 +80,23 @@ class BaseClient(Scoped):
 
         With `stale=True`, any node answers reads, also without a majority, and they may return old values.
         """
-        timeout_ms, is_stale, fence, hold = self._scope
+        timeout_ms, is_stale, fence, hold, locks = self._scope
         if timeout is not UNSET:
             timeout_ms = check.optional_milliseconds(timeout, "timeout")
         if stale is not UNSET:
             is_stale = bool(stale)
         other = copy.copy(self)
-        other._scope = (timeout_ms, is_stale, fence, hold)
+        other._scope = (timeout_ms, is_stale, fence, hold, locks)
+        return other
+
+    def unfenced(self: S) -> S:
+        """Returns a client whose changes carry no fence, even within `with db.lock()` or below `quorate lock`."""
+        other = copy.copy(self)
+        other._scope = (*self._scope[:4], None)
         return other
 
     def _fenced_scope(self, fence: str) -> Scope:
-        return self._scope[0], False, check.fence(fence), None
+        return self._scope[0], False, check.fence(fence), None, self._scope[4]
 
     def _start_settle(self, channel: Channel, receipt: str | None) -> Call[bool]:
         if receipt is None:

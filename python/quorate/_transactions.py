@@ -42,10 +42,7 @@ class BaseTransaction:
         self._check_open()
         change = check.put(key, value, ttl, keep_ttl)
         name = change[0]
-        if keep_ttl and self._changes.get(name) == check.deletion(name):
-            # A plain put would make an ephemeral key permanent.
-            change = (name, change[1], None, None)
-        elif keep_ttl and name in self._changes:
+        if keep_ttl and name in self._changes:
             # The lifetime to keep is the one that this transaction has given the key.
             change = change[:2] + self._changes[name][2:]
         self._changes[name] = change

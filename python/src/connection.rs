@@ -8,8 +8,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use quorate::client::{
-    Bytes, Client, ClientOptions, Consistency, Error, Fence, Op, OpResult, Range, Receipt, Settlement, Token,
-    WatchOptions, environment,
+    Bytes, Client, ClientOptions, Consistency, Error, Fence, Op, OpResult, OuterLock, Range, Receipt,
+    Settlement, Token, WatchOptions, environment,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
@@ -71,18 +71,22 @@ fn options(
     Ok(options)
 }
 
-/// What applies to a call: its timeout in milliseconds, whether reads may be stale, its fence, and the call that has
-/// acquired the lock of that fence.
+/// What applies to a call: its timeout in milliseconds, whether reads may be stale, its fence, the call that has
+/// acquired the lock of that fence, and the locks of the enclosing `with` blocks, or `None` to write without any lock.
 #[derive(FromPyObject)]
-struct Scope(Option<u64>, bool, Option<(Vec<u8>, u64)>, Option<u64>);
+struct Scope(Option<u64>, bool, Option<(Vec<u8>, u64)>, Option<u64>, Option<Vec<String>>);
 
 impl Scope {
     fn client(&self, context: &Context) -> Client {
-        let Scope(timeout_ms, is_stale, ..) = self;
+        let Scope(timeout_ms, is_stale, .., locks) = self;
         let mut client = context.client.with_deadline(timeout_ms.map(Duration::from_millis));
         if *is_stale {
             client = client.with_consistency(Consistency::Stale);
         }
+        client = match locks {
+            Some(locks) => client.under(locks.iter().filter_map(|text| OuterLock::parse(text)).collect()),
+            None => client.unfenced(),
+        };
         match self.fence() {
             Some(fence) => client.fenced(fence),
             None => client,
@@ -90,7 +94,7 @@ impl Scope {
     }
 
     fn fence(&self) -> Option<Fence> {
-        let Scope(_, _, fence, _) = self;
+        let Scope(_, _, fence, ..) = self;
         fence.as_ref().map(|(place, token)| Fence { place: place.clone().into(), token: *token })
     }
 
@@ -109,6 +113,14 @@ impl Scope {
             }
             _ => Err(Failure::new(Kind::Unavailable, "timed out behind earlier calls of this client")),
         }
+    }
+}
+
+fn with_atomicity(client: &Client, atomic: Option<bool>) -> Client {
+    match atomic {
+        Some(true) => client.atomic(),
+        Some(false) => client.non_atomic(),
+        None => client.clone(),
     }
 }
 
@@ -171,7 +183,9 @@ impl Connection {
             if error.is_maybe() {
                 return Err(Failure::unknown(error, client.take_receipts().pop()));
             }
-            if let (Error::LockLost { .. }, Scope(.., Some(hold))) = (&error, scope) {
+            if let Scope(.., Some(hold), _) = scope
+                && scope.fence().is_some_and(|fence| fence.lost() == error)
+            {
                 context.calls.lose(hold);
             }
             Err(error.into())
@@ -215,10 +229,10 @@ impl Connection {
         self.read(scope, async |client| Ok(client.get(key).await?.into()))
     }
 
-    fn get_many(&self, scope: Scope, keys: Vec<Bound<'_, PyBytes>>, is_atomic: bool) -> Call {
+    fn get_many(&self, scope: Scope, keys: Vec<Bound<'_, PyBytes>>, atomic: Option<bool>) -> Call {
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
         self.read(scope, async move |client| {
-            let client = if is_atomic { &client.atomic() } else { client };
+            let client = with_atomicity(client, atomic);
             Ok(Value::Tuple(client.get_many(keys).await?.into_iter().map(Value::from).collect()))
         })
     }
@@ -265,9 +279,7 @@ impl Connection {
     }
 
     fn delete_prefix(&self, scope: Scope, prefix: Vec<u8>) -> Call {
-        self.change(scope, async |client| {
-            client.atomic().delete_prefix(prefix).await.map(Value::Unsigned).map(Ok)
-        })
+        self.change(scope, async |client| client.delete_prefix(prefix).await.map(Value::Unsigned).map(Ok))
     }
 
     fn commit(&self, scope: Scope, reads: Vec<(Vec<u8>, u64)>, changes: Vec<Change>) -> Call {
@@ -301,9 +313,16 @@ impl Connection {
         }))
     }
 
-    fn pages(&self, scope: Scope, bounds: Bounds, max_keys: u32, keys_only: bool, is_atomic: bool) -> Call {
+    fn pages(
+        &self,
+        scope: Scope,
+        bounds: Bounds,
+        max_keys: u32,
+        keys_only: bool,
+        atomic: Option<bool>,
+    ) -> Call {
         self.open(scope, async move |client| {
-            let client = if is_atomic { &client.atomic() } else { client };
+            let client = with_atomicity(client, atomic);
             let pages = client.pages(Range { max_keys, keys_only, ..bounds.into() }).without_reserved_keys();
             Ok(Resource::Stream(Box::new(Stream::Pages(pages))))
         })
@@ -445,8 +464,9 @@ impl Connection {
             let _turn = if patience_ms == Some(0) { Some(scope.turn(context).await?) } else { None };
             let Some(guard) = holds::acquire(&lock, patience).await? else { return Ok(Value::None) };
             let Fence { place, token } = guard.fence();
+            let outer = client.outer_lock(&guard).await?.text();
             context.calls.store(id, Resource::Lock(guard));
-            Ok(Value::Tuple(vec![Value::Bytes(place), Value::Unsigned(token)]))
+            Ok(Value::Tuple(vec![Value::Bytes(place), Value::Unsigned(token), Value::Bytes(outer.into())]))
         })
     }
 

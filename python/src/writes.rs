@@ -6,20 +6,19 @@ use quorate::client::{Bytes, Client, Compare, Error, Lifetime, Op, OpResult, Tar
 use crate::outcome::{Failure, Outcome, Value};
 
 /// A key, its new value or `None` to delete it, its time to live in milliseconds, and whether to keep its lifetime.
-/// There, `None` keeps only the lease of an own ephemeral key.
 #[derive(FromPyObject)]
-pub struct Change(Vec<u8>, Option<Vec<u8>>, Option<u64>, Option<bool>);
+pub struct Change(Vec<u8>, Option<Vec<u8>>, Option<u64>, bool);
 
 impl From<Change> for Op {
     fn from(Change(key, value, ttl_ms, keeps_lifetime): Change) -> Op {
         let key = Bytes::from(key);
         let Some(value) = value.map(Bytes::from) else { return Op::Delete { key } };
-        if keeps_lifetime == Some(false) {
+        if !keeps_lifetime {
             return Op::Put { key, value, lifetime: lifetime(ttl_ms) };
         }
         // For its own ephemeral keys, the client always takes the second branch.
         Op::Txn(Box::new(Txn {
-            compare: Vec::from_iter(keeps_lifetime.map(|_| Compare::version(key.clone(), 0))),
+            compare: vec![Compare::version(key.clone(), 0)],
             then: vec![Op::put(key.clone(), value.clone())],
             or_else: vec![Op::SetValue { key, value }],
         }))

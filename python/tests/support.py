@@ -64,8 +64,15 @@ def queue_of(db: quorate.Client, lock: str) -> list[str]:
     return [record.key for prefix in (f"{lock}//", f"{{{lock}}}//") for record in db.list(prefix)]
 
 
+def keys_with_locks() -> list[str]:
+    """Returns all keys of the default cluster, including those that a client's listing leaves out."""
+    listed = command("range", "--locks", "--keys-only", "--timeout", f"{PATIENCE}s")
+    assert listed.returncode == 0, listed.stderr
+    return listed.stdout.splitlines()
+
+
 def revoke(held: quorate.Held) -> None:
-    lease = held.fence.split("//")[1].rpartition(":")[0]
+    lease = held.fence.split("//")[-1].rpartition(":")[0]
     revoked = command("lease", "revoke", lease, "--timeout", f"{PATIENCE}s")
     assert revoked.returncode == 0, revoked.stderr
 

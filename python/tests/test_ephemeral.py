@@ -40,8 +40,10 @@ WORKER = f"""
         threading.Thread(target=work, args=(me, choices)).start()
     db.ephemeral("own/state", "ready", ttl=1)
     db.put("own/state", "draining", keep_ttl=True)
-    db.ephemeral("permanent", "", ttl=1)
-    db.put("permanent", "")
+    db.ephemeral("replaced", "", ttl=1)
+    db.put("replaced", "", ttl=3600)
+    db.ephemeral("own/plain", "", ttl=1)
+    db.put("own/plain", "put")
     input("ready\\n")
 """
 
@@ -55,11 +57,11 @@ def test_no_key_outlives_a_process_that_is_paused_while_it_changes_them(db: Clie
             with db.watch("own/state") as state:
                 process.send_signal(signal.SIGCONT)
                 assert state.next(PATIENCE).events[0].record.text == "draining"
-            wait_until(lambda: db.count("own/") == 17)
+            wait_until(lambda: db.count("own/") == 18)
         process.kill()
         assert process.stderr.read() == ""
     wait_until(lambda: db.count("own/") == 0)
-    assert db.get("permanent")
+    assert db.get("replaced")
 
 
 def test_calls_on_an_ephemeral_key_have_their_usual_results(db: Client, caplog: pytest.LogCaptureFixture) -> None:

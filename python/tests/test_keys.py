@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import json
 import pickle
 import socket
 from collections.abc import Callable, Iterator
@@ -11,7 +12,7 @@ import pytest
 
 import quorate
 from quorate import Client, Transaction
-from support import LONG, PATIENCE, run_script, wait_until
+from support import LONG, PATIENCE, command, run_script, wait_until
 
 
 @pytest.fixture
@@ -201,7 +202,7 @@ def test_both_clients_have_the_same_documented_methods(name: str) -> None:
 def test_many_keys_at_once(db: Client) -> None:
     keys = [f"k{number}" for number in range(5000)]
     db.put_many({key: key for key in keys[::10]}, ttl=3600)
-    for atomic, count in (False, 5000), (True, 100):
+    for atomic, count in (False, 5000), (None, 5000), (True, 100):
         found = db.get_many(iter([*keys[:count], "k0"]), atomic=atomic)
         assert [it and it.text for it in found] == [key if key[-1] == "0" else None for key in [*keys[:count], "k0"]]
     assert found[0].ttl
@@ -260,3 +261,16 @@ def test_the_history_of_a_key_has_times_and_hosts(db: Client) -> None:
     assert first.time.utcoffset() == timedelta(0)
     assert db.history("past", limit=1) == [expiry]
     assert db.history("past", limit=0) == db.history("never") == []
+
+
+def test_a_listing_that_loses_its_state_raises(db: Client) -> None:
+    for number in range(12):
+        db.put(f"{{t}}/{number:02}", "x" * 900_000)
+    atomic, cheap = db.list("{t}/"), db.list("{t}/", atomic=False)
+    assert next(atomic).key == next(cheap).key == "{t}/00"
+    db.put("{t}/11", "new")
+    change = json.loads(command("history", "{t}/11", "--limit=1", "--json").stdout)
+    assert command("compact", f"{change['shard']}:{change['revision']}").returncode == 0
+    with pytest.raises(quorate.HistoryLost, match="atomic=False"):
+        list(atomic)
+    assert list(cheap)[-1].text == "new"

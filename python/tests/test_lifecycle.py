@@ -8,7 +8,7 @@ import pytest
 
 from quorate import Client
 from quorate.testing import Cluster
-from support import LONG, PATIENCE, queue_of, run_script, script, wait_until
+from support import LONG, PATIENCE, keys_with_locks, queue_of, run_script, script, wait_until
 
 # With 40, there are 1,000 scripts and 10,000 clients.
 FACTOR = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
@@ -87,7 +87,7 @@ def test_the_exit_releases_locks_and_later_handlers_can_still_call(db: Client) -
         atexit._run_exitfuncs()
         db.put("goodbye", "")
     """)
-    wait_until(lambda: [record.key for record in db.list()] == ["goodbye"])
+    wait_until(lambda: keys_with_locks() == ["goodbye"])
 
 
 @pytest.mark.usefixtures("db")

@@ -13,7 +13,7 @@ import pytest
 import quorate
 from quorate import Client
 from quorate.testing import Cluster, find_program
-from support import LONG, PATIENCE, command, queue_of, revoke, running, script, wait_until
+from support import LONG, PATIENCE, command, keys_with_locks, queue_of, revoke, running, script, wait_until
 
 
 def test_python_and_the_command_exclude_each_other(db: Client) -> None:
@@ -57,14 +57,14 @@ def test_leaving_a_lost_lock_raises(db: Client, how: str, noticed_by: str) -> No
                 with pytest.raises(quorate.LockLost):
                     write()
             assert held.lost.is_set()
-    assert db.count() == 0
+    assert len(keys_with_locks()) == 0
 
 
 def test_an_exception_releases_the_lock_and_is_not_hidden(db: Client) -> None:
     with pytest.raises(KeyError), db.lock("kept", ttl=LONG), db.lock("lost", ttl=LONG) as lost:
         revoke(lost)
         raise KeyError
-    wait_until(lambda: db.count() == 0)
+    wait_until(lambda: len(keys_with_locks()) == 0)
 
 
 def test_a_thread_releases_only_its_own_hold_of_a_shared_lock(db: Client) -> None:
@@ -95,7 +95,7 @@ def test_a_lock_survives_the_garbage_collector_and_a_held_gil_but_not_its_client
         ctypes.PyDLL(None).sleep(8)
         assert db.lock("job").holder().token == token
         assert db.get("alive").version == 1
-    wait_until(lambda: db.count() == 0)
+    wait_until(lambda: len(keys_with_locks()) == 0)
 
 
 def test_a_paused_process_is_fenced_off_and_gets_its_ephemeral_keys_back(db: Client) -> None:
@@ -107,7 +107,7 @@ def test_a_paused_process_is_fenced_off_and_gets_its_ephemeral_keys_back(db: Cli
     with script(program) as process:
         assert process.stdout.readline() == "ready\n"
         process.send_signal(signal.SIGSTOP)
-        wait_until(lambda: db.count() == 0)
+        wait_until(lambda: len(keys_with_locks()) == 0)
         db.put("w/2", "new")
         process.send_signal(signal.SIGCONT)
         wait_until(lambda: db.get("w/1"))
@@ -138,9 +138,9 @@ def test_one_client_holds_more_locks_and_ephemeral_keys_than_it_has_calls_in_fli
         async with quorate.AsyncClient(timeout=None) as client:
             locks = await asyncio.gather(*(client.lock(f"l{n}", ttl=LONG).try_acquire() for n in range(count)))
             keys = await asyncio.gather(*(client.ephemeral(f"e{n}", "", ttl=LONG) for n in range(count)))
-            assert db.count() == 2 * count
+            assert len(keys_with_locks()) == 2 * count
             await asyncio.gather(*(lock.release() for lock in locks), *(key.close() for key in keys))
-            assert db.count() == 0
+            assert len(keys_with_locks()) == 0
 
     asyncio.run(hold(17_000))
 
@@ -156,7 +156,7 @@ def test_a_block_can_release_its_lock_for_a_while(db: Client) -> None:
 def test_a_lock_whose_exit_was_interrupted_is_collected(db: Client) -> None:
     db.lock("job", ttl=LONG).__enter__()
     gc.collect()
-    wait_until(lambda: db.count() == 0)
+    wait_until(lambda: len(keys_with_locks()) == 0)
 
 
 def test_polling_notices_a_deleted_lock(db: Client) -> None:
@@ -274,15 +274,13 @@ def test_an_observer_that_has_failed_to_begin_can_be_read_again(quorate_cluster:
 
 
 @pytest.mark.quorate(nodes=1)
-def test_a_lock_among_the_keys_that_it_protects_warns_once_and_is_spared(quorate_cluster: Cluster) -> None:
+def test_a_lock_among_the_keys_that_it_protects_is_neither_listed_nor_deleted(quorate_cluster: Cluster) -> None:
     db = quorate_cluster.client(timeout=PATIENCE)
     with db.lock("jobs", ttl=LONG) as held:
-        with pytest.warns(RuntimeWarning, match="locks/jobs"):
-            list(held.list("jobs/"))
         for keys in (held, db):
             keys.put_many({"jobs/.hidden": "", "jobs/1": ""})
             assert keys.delete_prefix("jobs/") == 2
-            assert len(list(db.list("jobs/"))) == 1
+            assert (list(db.list("jobs/")), db.count("jobs/"), db.count("jobs//")) == ([], 0, 1)
     db.lock("jobs", ttl=LONG).acquire()
     assert db.delete_prefix("jobs//") == 1
 
@@ -315,7 +313,7 @@ def test_a_failed_gather_of_acquisitions_releases_them_and_says_so(
             gather = asyncio.gather(free.acquire(), busy.acquire(), other.lock("busy", ttl=LONG).acquire())
 
             async def end() -> None:
-                await asyncio.to_thread(wait_until, lambda: db.count() == 4 and free._acquired)
+                await asyncio.to_thread(wait_until, lambda: len(keys_with_locks()) == 4 and free._acquired)
                 if error is asyncio.CancelledError:
                     gather.cancel()
                 else:
@@ -325,7 +323,7 @@ def test_a_failed_gather_of_acquisitions_releases_them_and_says_so(
             with pytest.raises(error):
                 await gather
             await ending
-            await asyncio.to_thread(wait_until, lambda: db.count() == 1)
+            await asyncio.to_thread(wait_until, lambda: len(keys_with_locks()) == 1)
             assert "its lock 'free' is released" in caplog.text
             await held.release()
 
@@ -334,7 +332,7 @@ def test_a_failed_gather_of_acquisitions_releases_them_and_says_so(
 
 def test_a_handled_error_of_another_call_in_a_gather_ends_nothing(db: Client, caplog: pytest.LogCaptureFixture) -> None:
     async def fail_later() -> None:
-        await asyncio.to_thread(wait_until, lambda: db.count() == 5)
+        await asyncio.to_thread(wait_until, lambda: len(keys_with_locks()) == 5)
         raise KeyError
 
     async def main() -> None:

@@ -16,6 +16,9 @@ RELEASES = ROOT / "tests/releases"
 RECORDINGS = {file.parent.name: json.loads(file.read_text()) for file in sorted(RELEASES.glob("*/python.json"))}
 assert RECORDINGS, "no release has recorded the package"
 
+# The defaults that have changed on purpose. The changelog has the upgrade step.
+CHANGED_DEFAULTS = {"atomic=False": "atomic=None"}
+
 each_release = pytest.mark.parametrize("release", list(RECORDINGS))
 
 
@@ -32,7 +35,8 @@ def test_names_and_signatures_are_kept(release: str) -> None:
             problems.append(f"{name} is missing")
             continue
         # A function may require less than before, but not more.
-        problems += [f"{name} has lost: {fact}" for fact in old if fact not in new and not fact.startswith("requires ")]
+        kept = [CHANGED_DEFAULTS.get(fact, fact) for fact in old if not fact.startswith("requires ")]
+        problems += [f"{name} has lost: {fact}" for fact in kept if fact not in new]
         problems += [f"{name} now {fact}" for fact in new if fact not in old and fact.startswith("requires ")]
     assert not problems, "\n".join(problems)
 

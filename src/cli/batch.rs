@@ -1,5 +1,7 @@
 //! batch: applies several operations atomically. Each is written like a command.
 
+mod quoting;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -40,8 +42,8 @@ struct Step {
     txn: Txn,
     /// Whether the line was printed by `quorate range --json`.
     is_exported: bool,
-    /// Whether the line is a `del --prefix` with `--atomic`.
-    is_atomic: bool,
+    /// Whether the line is a `del --prefix` with `--no-atomic`.
+    is_per_shard: bool,
 }
 
 /// Apply several operations atomically: all of them or none.
@@ -69,7 +71,7 @@ an object printed by `quorate range --json`, to put the key with its value and l
 
   {\"put\": {\"key\": \"k\", \"value\": \"v\", \"lifetime\": {\"ttl_ms\": 30000}}}
 
-Objects may span several lines, and stand in an array.
+Objects may span several lines, and stand in an array. The conditions of a `txn` without `else` are those of the batch.
 
 Examples:
   quorate batch transfer.txt
@@ -135,12 +137,6 @@ impl Args {
             Ok(apply(client, txn).await?)
         })?;
         let mut out = Output::new(self.common.cluster.json);
-        if results
-            .iter()
-            .any(|it| matches!(it, OpResult::Txn { succeeded: false, results } if results.is_empty()))
-        {
-            warn("the condition of a `txn` does not hold; to get exit code 1 for that, use `check` lines");
-        }
         if out.json {
             out.value(&json!({"results": results}))?;
         } else {
@@ -152,8 +148,14 @@ impl Args {
 
 async fn apply(client: &Client, txn: Txn) -> Result<Vec<OpResult>, ClerkError> {
     // As a nested one, a transaction could not span shards.
+    if let [Op::Txn(inner)] = &txn.then[..]
+        && inner.compare.is_empty()
+        && inner.or_else.is_empty()
+    {
+        let results = execute_batch(client, txn.compare, inner.then.clone()).await?;
+        return Ok(vec![OpResult::Txn { succeeded: true, results }]);
+    }
     if let ([], [Op::Txn(inner)]) = (&txn.compare[..], &txn.then[..])
-        && inner.or_else.iter().all(Op::is_read)
         && !client.sharding().await?.is_single()
     {
         let (succeeded, results) = client.txn(Txn::clone(inner)).await?;
@@ -282,9 +284,8 @@ impl Step {
         let writes = !op.is_read();
         let lifetime = if let Op::Put { lifetime, .. } = op { Some(*lifetime) } else { None };
         let results = match op {
-            // As a transaction, it would need all shards at once.
-            Op::DeleteRange { .. } if !self.is_atomic => {
-                execute(client, op.clone()).await.map(|result| vec![result])
+            Op::DeleteRange { .. } if self.is_per_shard => {
+                execute(&client.non_atomic(), op.clone()).await.map(|result| vec![result])
             }
             _ => apply(client, self.txn).await,
         };
@@ -374,15 +375,8 @@ fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, Failure> 
     if line.starts_with('{') {
         return parse_json(line);
     }
-    if has_dollar_quotes(line) {
-        return Err(Failure::usage("$'...' is not supported; write this operation in JSON, or use --hex"));
-    }
+    quoting::check(line.trim_end()).map_err(Failure::usage)?;
     parse_command(command, line.trim_end())
-}
-
-/// Whether a line has the quotes that bash's `printf %q` uses for control characters. shlex would keep their escapes.
-fn has_dollar_quotes(line: &str) -> bool {
-    line.match_indices("$'").any(|(at, _)| shlex::split(&line[..at]).is_some())
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.
@@ -393,7 +387,14 @@ fn parse_json(line: &str) -> Result<Step, Failure> {
         |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported, ..Step::default() };
     let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
     if !object.contains_key("key") {
-        return Ok(step(vec![serde_json::from_value(object.into()).map_err(problem)?], false));
+        let mut step = step(vec![serde_json::from_value(object.into()).map_err(problem)?], false);
+        // Without `else`, a condition that fails refuses the batch, as that of any other line does.
+        if let [Op::Txn(txn)] = &mut step.txn.then[..]
+            && txn.or_else.is_empty()
+        {
+            step.txn.compare = std::mem::take(&mut txn.compare);
+        }
+        return Ok(step);
     }
     // The exports of 0.8.0 repeat hexadecimal bytes in a second field.
     for (field, copy) in [("key", "key_hex"), ("value", "value_hex")] {
@@ -434,7 +435,7 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
         return Err(Failure::usage("--stdin cannot be used in a batch; give a value or --file PATH"));
     }
     let mut txn = Txn::default();
-    let mut is_atomic = false;
+    let mut is_per_shard = false;
     let line = Line::from_arg_matches(&matches).map_err(first_paragraph)?;
     let shard = match &line {
         Line::Change(command) => command.named_shard(),
@@ -443,7 +444,7 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
     };
     match line {
         Line::Change(command) => {
-            is_atomic = command.is_atomic();
+            is_per_shard = !command.is_atomic();
             let (op, compare, ()) = command.read()?;
             txn.compare = compare;
             txn.then.push(op);
@@ -455,7 +456,7 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
         Line::Check { key, version, only_if } => txn.compare = only_if.on(&key.read()?, version, key.hex)?,
     }
     let key = txn.then.first().map(Op::key).or(txn.compare.first().map(|compare| &compare.key));
-    Ok(Step { named_shard: key.cloned().zip(shard), txn, is_exported: false, is_atomic })
+    Ok(Step { named_shard: key.cloned().zip(shard), txn, is_exported: false, is_per_shard })
 }
 
 #[cfg(test)]

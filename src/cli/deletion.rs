@@ -170,7 +170,8 @@ pub(super) async fn delete_prefix(
     let readers = client.audits(request.clone()).await?;
     let is_terminal = io::stderr().is_terminal();
     let is_traced = match readers.first() {
-        Some(reader) if is_terminal => reader.reach().await.is_ok(),
+        // A transaction over several shards would not say where it has deleted keys.
+        Some(reader) if is_terminal || readers.len() > 1 => reader.reach().await.is_ok(),
         _ => false,
     };
     let deletion = client.delete_keys(range.clone(), is_traced).await?;

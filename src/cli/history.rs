@@ -135,7 +135,7 @@ impl Args {
             let reach = reach_ms.map_or(String::new(), |it| format!("; it {}", times::reach_text(it)));
             note(format_args!("the history has no such change{reach}{}{advice}", keys.other_spellings()));
         }
-        Ok(exit::OK)
+        Ok(if gaps.is_empty() { exit::OK } else { exit::INCOMPLETE })
     }
 
     /// Returns the options that show the same changes in the same way.
@@ -194,7 +194,7 @@ impl Args {
                 times::precise(last_ms)
             ));
         }
-        Ok(exit::OK)
+        Ok(if gaps.is_empty() { exit::OK } else { exit::INCOMPLETE })
     }
 
     fn read_archive(

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde_json::json;
 
 use super::backup::At;
 use super::cluster::ClusterArgs;
-use super::output::{Output, warn};
+use super::output::{Output, print};
 use super::revisions::{Named, check_shard};
 use super::text::{self, Keep, escape};
 use super::{backup, deletion, input};
@@ -32,6 +33,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
   quorate put session:7 alice --ttl 30s       expire after 30 seconds
   quorate put worker:1 here --lease 1:42      delete the key when the lease ends; see `quorate lease`
   quorate put session:7 bob --keep-lifetime   change only the value
+  quorate put seat ann --modified 42          only if unchanged since `get --revision` printed 42
   quorate put photo --file cat.jpg
   quorate put blob --stdin < data.bin
   quorate put --hex 00ff 0102                 key and value in hexadecimal
@@ -68,9 +70,10 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[command(flatten)]
         common: T,
     },
-    /// Set a key to a value if the key has the given version (compare-and-set).
+    /// Set a key to a value if the key has the given version.
     ///
-    /// Prints the new version of the key. The exit code is 1 if the key has another version.
+    /// Prints the new version of the key. The exit code is 1 if the key has another version. Versions begin again when
+    /// a key is deleted or expires, so for a compare-and-set, prefer `put --modified`.
     #[command(override_usage = "quorate cas [OPTIONS] <KEY> <VERSION> <VALUE | --stdin | --file PATH>")]
     #[command(after_help = "Examples:
   quorate cas greeting 0 hello      only if the key does not exist
@@ -91,9 +94,9 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     ///
     /// Deleting a key that does not exist succeeds, unless --version is given.
     ///
-    /// With --prefix, deletes all keys that start with it, except those of the cluster itself, and prints their number.
-    /// Each shard deletes its keys atomically, but independently of the other shards. With --atomic or --fence,
-    /// the deletion is one transaction over all shards. On a terminal, it also prints the command that undoes it.
+    /// With --prefix, deletes all keys that start with it in one transaction, and prints their number. The keys of the
+    /// cluster itself stay. So do those of the lock NAME, unless the prefix is NAME// or NAME/once. On a terminal, it
+    /// also prints the command that undoes the deletion.
     /// After a large deletion, it always does, and says for how long the history keeps the deletion.
     #[command(after_help = "Examples:
   quorate del greeting
@@ -112,9 +115,12 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         /// Allow an empty prefix, which deletes all keys
         #[arg(long, requires = "prefix", conflicts_with = "key")]
         all: bool,
-        /// Delete the keys of all shards together, or none of them
-        #[arg(long, requires = "prefix", conflicts_with = "key")]
+        /// Names the default
+        #[arg(long, hide = true, requires = "prefix", conflicts_with = "key")]
         atomic: bool,
+        /// Let each shard delete its keys on its own, which is cheaper; the exit code is 4 if only some do
+        #[arg(long, requires = "prefix", conflicts_with_all = ["key", "atomic"])]
+        no_atomic: bool,
         /// Read the key or prefix as hexadecimal
         #[arg(long)]
         hex: bool,
@@ -199,7 +205,7 @@ impl Conditions {
 /// The common arguments of changes on the command line.
 #[derive(Debug, clap::Args)]
 pub(super) struct OnCluster {
-    /// Reject the change if the lock is no longer held under this fence; see `quorate lock --help`
+    /// Reject the change if the lock is no longer held under this fence; not needed below `quorate lock`
     #[arg(long, value_name = "FENCE", value_parser = text::parse_fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -259,6 +265,9 @@ pub(super) struct GetArgs {
     /// Read the key from this backup, or this directory of backups, instead of a cluster; `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["consistency", "node", "shard"])]
     backup: Option<PathBuf>,
+    /// Print the revision of the key's last change, or 0 if it does not exist, for `put --modified`
+    #[arg(long, conflicts_with = "backup")]
+    revision: bool,
     #[command(flatten)]
     read: ReadArgs,
     #[command(flatten)]
@@ -399,9 +408,9 @@ fn lifetime_of(ttl: Option<Duration>, lease: Option<LeaseId>) -> Lifetime {
 }
 
 impl<T: clap::Args> ChangeCommand<T> {
-    /// Whether the command deletes a prefix in all shards together.
+    /// Whether the command makes its change in all shards together.
     pub(super) fn is_atomic(&self) -> bool {
-        matches!(self, Self::Del { atomic: true, .. })
+        !matches!(self, Self::Del { no_atomic: true, .. })
     }
 
     /// Returns the shard that a condition names for the key.
@@ -470,13 +479,18 @@ impl ChangeCommand<OnCluster> {
         let is_atomic = self.is_atomic();
         if let Self::Put { value, .. } | Self::Append { value, .. } | Self::Cas { value, .. } = &self
             && let Some(text) = &value.source.value
+            && !std::env::args_os().skip_while(|word| word != "--").any(|word| word == **text)
         {
-            if text == "-" {
-                warn("the value is the text `-`; to read the value from standard input, use --stdin");
-            } else if text.strip_prefix('@').is_some_and(|path| PathBuf::from(path).is_file()) {
-                warn(
-                    "the value is the text that begins with `@`; to read the value from that file, use --file",
+            let misuse = match text.strip_prefix('@') {
+                _ if text == "-" || text == "@-" => Some("standard input, use --stdin"),
+                Some(path) if PathBuf::from(path).is_file() => Some("that file, use --file"),
+                _ => None,
+            };
+            if let Some(source) = misuse {
+                let text = format!(
+                    "to read the value from {source}; to store the text {text:?}, write -- before it"
                 );
+                return Err(Failure::usage(text));
             }
         }
         let named_shard = self.named_shard();
@@ -486,7 +500,7 @@ impl ChangeCommand<OnCluster> {
             if let Some(shard) = named_shard {
                 check_shard(client, op.key(), shard).await?;
             }
-            let client = &if is_atomic { client.atomic() } else { client.clone() };
+            let client = &if is_atomic { client.clone() } else { client.non_atomic() };
             Ok(match op {
                 _ if !compare.is_empty() => only(execute_batch(client, compare, vec![op]).await)?,
                 Op::DeleteRange { start, .. } => {
@@ -564,7 +578,12 @@ impl GetArgs {
 
     pub(super) fn run(self) -> Result<u8, Failure> {
         let key = self.key.read()?;
-        let record = self.find(&key)?.ok_or(ClerkError::NotFound { key })?;
+        let record = self.find(&key)?;
+        if self.revision {
+            let modified = record.map_or(0, |record| record.modified);
+            return print(self.cluster.json, modified, &json!({"modified": modified}));
+        }
+        let record = record.ok_or(ClerkError::NotFound { key })?;
         let mut out = Output::new(self.cluster.json);
         if out.json {
             out.value(&record)?;

@@ -204,9 +204,9 @@ impl Args {
                     return show(client, lease.find(client, shard).await?, prefix, json).await;
                 }
                 Action::List { owner: Some(owner) } => {
-                    let Owned { leases, unknown } = Owned::list(client, &owner).await?;
-                    let object = json!({"leases": leases, "leases_without_client": unknown});
-                    return print(json, list(&leases), &object);
+                    let owned = Owned::list(client, &owner).await?;
+                    let object = json!({"leases": owned.leases, "leases_without_client": owned.unknown});
+                    return owned.print(json, list(&owned.leases), &object);
                 }
                 Action::List { owner: None } => {
                     let leases = client.leases().await?;
@@ -257,7 +257,12 @@ impl Owned {
         let text = format!("{table}\nwould revoke {}", counted(self.leases.len() as u64, "lease"));
         let object =
             json!({"leases": self.leases, "leases_without_client": self.unknown, "revoked_leases": 0});
-        print(json, text, &object)
+        self.print(json, text, &object)
+    }
+
+    fn print(&self, json: bool, text: String, object: &Value) -> Result<u8, Failure> {
+        let code = print(json, text, object)?;
+        Ok(if self.unknown == 0 { code } else { exit::INCOMPLETE })
     }
 
     /// Shows the leases on the terminal, and fails unless the user confirms their revocation.
@@ -307,7 +312,7 @@ impl Owned {
         }
         drop(progress);
         let object = json!({"revoked_leases": revoked, "leases_without_client": self.unknown});
-        print(json, format_args!("revoked {}", counted(revoked, "lease")), &object)
+        self.print(json, format!("revoked {}", counted(revoked, "lease")), &object)
     }
 }
 

@@ -15,17 +15,18 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{ClusterArgs, Target};
 use super::output;
-use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
+use super::process_tree::{ProcessTree, exit_code, has_own_proc, signal_exit_code};
 use super::progress::Progress;
 use super::relay::{CaughtStops, STOPS, SignalRelay};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
 use crate::client::environment::{
-    CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE, FENCE_VARIABLE, OUTER_FENCES_VARIABLE, inherited_fences,
+    CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE, FENCE_VARIABLE, LOCKS_VARIABLE, outer_locks,
 };
-use crate::client::{Client, Lifetime, Lock, LockGuard, LockHolder, LockQueue, LockStatus, Once, Range};
+use crate::client::{Client, Lock, LockGuard, LockHolder, LockQueue, LockStatus, Once, OuterLock};
 use crate::launcher::end_with_parent;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::quoted;
+use crate::mapreduce::Guarded;
 use crate::node::exit::{self, Failure};
 
 /// Gives the command the fencing token alone.
@@ -38,6 +39,8 @@ const STOP_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Processes that survive SIGKILL for this long are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A wait for background processes is reported after this time.
+const BACKGROUND_NOTICE: Duration = Duration::from_secs(3);
 /// The signals that ask a command to end before it has finished.
 const CANCELLATIONS: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 
@@ -47,18 +50,18 @@ const CANCELLATIONS: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc
 /// exit code of the command (128 + N if signal N ended it). The lock is renewed while the command runs. If that fails,
 /// the command and all processes that it has started get SIGTERM and then SIGKILL, and the exit code is 3.
 ///
-/// Signals are passed on to the command. When it ends after a signal, the processes that it leaves behind are
-/// terminated before the lock is released.
+/// The lock is held until the command's background processes have exited too, except daemons, such as those that setsid
+/// starts. Signals are passed on to the command. When it ends after a signal, the processes that it leaves behind are
+/// terminated before the lock is released. They are also terminated if `quorate lock` itself is killed.
 ///
 /// A lock alone does not make a job run once: a caller that comes after the command has ended runs it again. With
 /// --once-per, the first success in each period is recorded, and later callers exit with 0 and run nothing.
 ///
-/// Each holder of a lock has a fencing token, a number that increases from holder to holder. Its fence is the name of
-/// the lock with its lease and its fencing token. A change with --fence "$QUORATE_FENCE" is rejected once the lock is
-/// lost. Without a fence, a command that was paused can still make changes after that.
+/// The changes that the command makes with Quorate's commands and clients carry the lock's fence, so they are rejected
+/// once the lock is lost. To write without the fence, unset QUORATE_FENCE.
 ///
-/// The command gets its fence in QUORATE_FENCE, the fencing token alone in QUORATE_FENCING_TOKEN, and the addresses of
-/// the cluster in QUORATE_ENDPOINTS.
+/// For other systems, QUORATE_FENCING_TOKEN has a number that increases from holder to holder. QUORATE_ENDPOINTS has
+/// the addresses of the cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate lock nightly -- ./make-reports.sh
@@ -66,7 +69,6 @@ const CANCELLATIONS: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc
   quorate lock builds --limit 3 -- make                     at most three at a time
   quorate lock deploy --wait 30s -- ./deploy.sh             exit with code 1 if it is still held after 30 s
   quorate lock deploy --no-wait -- ./deploy.sh              exit with code 1 if it is held
-  quorate lock nightly -- sh -c 'quorate put newest \"$(date)\" --fence \"$QUORATE_FENCE\"'
   quorate lock nightly --status                             show the holder and the number of waiting clients")]
 pub(super) struct Args {
     /// Name of the lock; keys that start with NAME// are reserved for it
@@ -125,11 +127,6 @@ impl Args {
 
     async fn show(&self, client: &Client) -> Result<u8, Failure> {
         let queue = client.lock_queue(self.name.clone()).await?;
-        if has_etcd_holder(client, &self.name).await {
-            output::warn(
-                "a client of etcd holds a lock of this name; the two locks do not exclude each other",
-            );
-        }
         let (mut text, mut value) = (status_text(&queue), status_json(&queue));
         self.add_job_status(client, &mut text, &mut value).await?;
         output::print(self.cluster.json, text, &value)
@@ -150,13 +147,13 @@ impl Args {
             }
         };
         if let Some(call) = call {
-            let ended = self.run_once(&call, &guard, target, &mut relay).await;
+            let ended = self.run_once(client, &call, &guard, target, &mut relay).await;
             // The outcome depends only on the recorded success. A lock that cannot be released expires.
             let _ = guard.release().await;
             unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
             return ended;
         }
-        let ended = self.run_command(&guard, target, &mut relay).await;
+        let ended = self.run_command(client, &guard, target, &mut relay).await;
         let released = guard.release_checked().await;
         unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
         let code = ended?;
@@ -225,14 +222,16 @@ impl Args {
         Failure::new(exit::REFUSED, text)
     }
 
-    /// Runs the command and returns its exit code. After a signal or the loss of the lock, none of its processes is
-    /// left.
+    /// Runs the command and returns its exit code. None of its processes is left, except the daemons of a command that
+    /// has exited by itself.
     async fn run_command(
         &self,
+        client: &Client,
         guard: &LockGuard,
         target: &Target,
         relay: &mut SignalRelay,
     ) -> Result<u8, Failure> {
+        let lock = client.outer_lock(guard).await?;
         // If the cluster was slow to grant the lock, the first renewal is still on its way.
         while guard.time_left().is_some_and(|left| left <= self.margin()) {
             sleep(POLL_INTERVAL).await;
@@ -241,7 +240,9 @@ impl Args {
             return Err(self.lost("before the command started"));
         }
         let stops = relay.catch_stops();
-        let mut processes = self.start(guard, target)?;
+        // While the command runs, the lease has at least the margin left.
+        let _guarded = has_own_proc().then(|| Guarded::with_grace(&lock.mark(), self.margin() / 2));
+        let mut processes = self.start(guard, lock, target)?;
         self.supervise(&mut processes, guard, relay, &stops).await
     }
 
@@ -250,27 +251,25 @@ impl Args {
         self.grace.min(self.ttl / 4)
     }
 
-    fn start(&self, guard: &LockGuard, target: &Target) -> Result<ProcessTree, Failure> {
+    fn start(&self, guard: &LockGuard, lock: OuterLock, target: &Target) -> Result<ProcessTree, Failure> {
         let (program, arguments) = self.command.split_first().expect("the parser requires a command");
         let mut command = Command::new(program);
         command.args(arguments);
         command.env(FENCE_VARIABLE, fence_text(&guard.fence()));
-        let outer_fences = Vec::from_iter(inherited_fences().iter().map(fence_text));
-        if !outer_fences.is_empty() {
-            command.env(OUTER_FENCES_VARIABLE, outer_fences.join("\n"));
-        }
+        let locks = Vec::from_iter(outer_locks().iter().chain([&lock]).map(OuterLock::text));
+        command.env(LOCKS_VARIABLE, locks.join(" "));
         command.env(TOKEN_VARIABLE, guard.token().to_string());
         command.env(ENDPOINTS_VARIABLE, target.endpoints.join(","));
         if let Some(certificates) = &target.certificates {
             command.env(CERTIFICATES_VARIABLE, certificates);
         }
-        // If this process dies, the lock is no longer renewed.
+        // If this process dies, the lock is no longer renewed. The guard misses a command that clears its environment.
         end_with_parent(&mut command, libc::SIGTERM);
         let processes = ProcessTree::spawn(&mut command);
         processes.map_err(|error| Failure::usage(format!("cannot run {program:?}: {error}")))
     }
 
-    /// Passes signals on to the command until it exits or the lock is lost. Returns its exit code.
+    /// Passes signals on to the command until its processes exit or the lock is lost. Returns its exit code.
     async fn supervise(
         &self,
         processes: &mut ProcessTree,
@@ -281,25 +280,30 @@ impl Args {
         let mut is_interrupted = false;
         let mut cancellation = None;
         let mut stop = None;
+        let mut background = Background::default();
         loop {
             if let Some(status) = processes.status() {
                 // Ctrl-C may have ended the command before it was received here.
                 is_interrupted |= relay.is_interrupted() || status.signal().is_some() || !guard.is_held();
-                // If the command has exited by itself, a server that it has started keeps running.
-                if is_interrupted {
-                    self.terminate(processes, guard).await;
+                if is_interrupted || !background.remains(processes) {
+                    if is_interrupted {
+                        self.terminate(processes, guard).await;
+                    }
+                    // A cancelled job, or one whose background work was terminated, has not done its work even if it
+                    // exits with 0.
+                    let is_unfinished = self.once_per.is_some() || background.since.is_some();
+                    let cancellation =
+                        cancellation.or(CANCELLATIONS.into_iter().find(|it| relay.is_pending(*it)));
+                    return Ok(match cancellation {
+                        Some(number) if is_unfinished && status.success() => signal_exit_code(number),
+                        _ => exit_code(status),
+                    });
                 }
-                // With `--once-per`, a cancelled job has not done its work, even if it exits with 0.
-                let cancellation =
-                    cancellation.or(CANCELLATIONS.into_iter().find(|it| relay.is_pending(*it)));
-                return Ok(match cancellation {
-                    Some(number) if self.once_per.is_some() && status.success() => signal_exit_code(number),
-                    _ => exit_code(status),
-                });
             }
             tokio::select! {
                 biased;
                 () = guard.ends_within(self.margin()) => break,
+                () = background.next_search() => {}
                 signal = relay.next() => {
                     match signal.number {
                         libc::SIGCHLD => continue,
@@ -364,6 +368,37 @@ impl Args {
     }
 }
 
+/// The wait for the processes that a command has left in the background.
+#[derive(Default)]
+struct Background {
+    since: Option<Instant>,
+    is_reported: bool,
+}
+
+impl Background {
+    /// Whether any of them still runs. Tells the user once if that takes long.
+    fn remains(&mut self, processes: &mut ProcessTree) -> bool {
+        let attached = processes.attached();
+        if attached.is_empty() {
+            return false;
+        }
+        if self.since.get_or_insert_with(Instant::now).elapsed() >= BACKGROUND_NOTICE && !self.is_reported {
+            self.is_reported = true;
+            output::note(format_args!(
+                "quorate: the lock stays held for the background processes {attached:?} of the command; to leave a \
+                 daemon running, start it with setsid"
+            ));
+        }
+        true
+    }
+
+    /// Waits until it is time to look again. No signal says that a process has become a daemon.
+    async fn next_search(&self) {
+        let Some(since) = self.since else { return pending().await };
+        sleep((since.elapsed() / 4).clamp(POLL_INTERVAL, Duration::from_secs(1))).await;
+    }
+}
+
 /// Waits until this client has left the queue, so that it does not become the holder after it has exited. Returns false
 /// on a timeout.
 async fn leave_queue(client: &Client) -> bool {
@@ -390,23 +425,6 @@ async fn until_ended(processes: &mut ProcessTree, signal: Option<i32>) {
 /// Returns the host name and process ID, to identify the holder of a lock.
 fn this_process() -> String {
     format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
-}
-
-/// Whether there is a key such as etcd's locks have: the name, a slash and a lease in hexadecimal, under a lease.
-async fn has_etcd_holder(client: &Client, name: &str) -> bool {
-    let range = Range {
-        start: format!("{name}/0").into(),
-        end: format!("{name}/g").into(),
-        max_keys: 100,
-        keys_only: true,
-        ..Range::default()
-    };
-    // The user may have the right to read only the keys of the native lock.
-    let records = client.range(range).await.unwrap_or_default().records;
-    records.iter().any(|record| {
-        matches!(record.lifetime, Lifetime::Lease(_))
-            && record.key[name.len() + 1..].iter().all(u8::is_ascii_hexdigit)
-    })
 }
 
 fn status_text(queue: &LockQueue) -> String {

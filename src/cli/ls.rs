@@ -4,7 +4,9 @@ use serde_json::json;
 
 use super::cluster::ClusterArgs;
 use super::output::Output;
+use super::range::cut_short;
 use super::text::{Keep, escape, parse_bytes};
+use crate::client::Moment;
 use crate::client::level::{Entry, Level, json_of_name};
 use crate::node::exit::Failure;
 
@@ -13,7 +15,7 @@ const PAGE_ENTRIES: usize = 1000;
 /// List the keys and folders directly below a prefix.
 ///
 /// Keys that continue after a further separator are shown as one folder, which ends with the separator. The time does
-/// not depend on the number of keys in the folders. Unlike `quorate range`, the listing does not show one revision.
+/// not depend on the number of keys in the folders. Like `quorate range`, it shows one state, and no keys of locks.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate ls
@@ -46,8 +48,10 @@ impl Args {
         };
         let mut out = Output::new(self.cluster.json);
         self.cluster.run(async |client| {
+            let mut moment = Moment::new();
             loop {
-                let (entries, next) = level.read(client).await?;
+                let (entries, next) =
+                    level.read(client, &mut moment).await.map_err(|error| cut_short(error, ""))?;
                 for entry in entries {
                     let object = match &entry {
                         Entry::Key(record) => level.json_of(record),

@@ -135,6 +135,7 @@ Exit codes:
   4    the change may or may not have taken effect, or `batch --no-atomic` or `undo` applied only a part;
        the message names a receipt for `quorate settle`, or the command that finishes the work
   5    `mr run --check` is inconclusive
+  6    the answer, or the undo, may lack a part; the message says which
   65   data on disk is damaged or lost, or was written by a newer version
   66   the node was removed from its cluster
   67   the cluster was recovered without this node, so its data is outdated
@@ -441,6 +442,7 @@ mod tests {
             exit::UNAVAILABLE,
             exit::MAYBE,
             exit::INCONCLUSIVE,
+            exit::INCOMPLETE,
             exit::DAMAGED,
             exit::REMOVED,
             exit::OUTDATED,

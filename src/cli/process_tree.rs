@@ -66,6 +66,16 @@ impl ProcessTree {
         !self.reap() || (self.status.is_some() && !self.inherited.is_empty() && self.processes().is_empty())
     }
 
+    /// Returns the processes that have not detached themselves as daemons do, by starting a session.
+    pub(super) fn attached(&mut self) -> Vec<pid_t> {
+        self.reap();
+        // SAFETY: getsid takes a plain number. It fails if the process has ended.
+        let session_of = |process| unsafe { libc::getsid(process) };
+        let mut processes = self.processes();
+        processes.retain(|process| session_of(*process) == session_of(0));
+        processes
+    }
+
     /// Reaps the children that have ended. Returns whether there are others.
     fn reap(&mut self) -> bool {
         loop {
@@ -164,11 +174,15 @@ fn own_id() -> pid_t {
     std::process::id().cast_signed()
 }
 
+/// Whether `/proc` shows the processes. In that of another PID namespace, the same numbers stand for others.
+pub(super) fn has_own_proc() -> bool {
+    std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*own_id().to_string())
+}
+
 /// Returns the children of every process, as far as `/proc` shows them.
 fn children_by_parent() -> BTreeMap<pid_t, Vec<pid_t>> {
     let mut children: BTreeMap<pid_t, Vec<pid_t>> = BTreeMap::new();
-    // In the `/proc` of another PID namespace, the same numbers stand for other processes.
-    if !std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*own_id().to_string()) {
+    if !has_own_proc() {
         return children;
     }
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {

@@ -8,14 +8,15 @@ use serde_json::{Value, json};
 use super::backup::{self, At};
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
-use super::output::{Output, print, warn};
+use super::output::{Output, print};
 use super::revisions::Point;
 use super::text::{self, Keep, escape};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::kv::lock_keys::{LockKey, is_asked_for};
 use crate::logic::kv::op::{Order, Range, Record, Select};
-use crate::node::exit::Failure;
+use crate::node::exit::{self, Failure};
 
 /// In requests, revision 0 means the current one.
 const NOW: Point = Point::Plain(0);
@@ -25,14 +26,12 @@ const NOW: Point = Point::Plain(0);
 /// Prints one line per key: the key, a tab and the value, with tabs, newlines and unprintable bytes escaped. With
 /// --json, prints one object per line, in a format that `quorate batch` accepts.
 ///
-/// The listing shows each shard at one revision, although keys are fetched in pages. If the history loses that revision
-/// before the last page, it continues with the current keys and prints a warning; with --at, --reverse or --sort it
-/// fails. With --consistency stale, each page has the current keys of a node.
+/// The listing shows one state of all shards, although keys are fetched in pages. If the history loses that state
+/// before the last page, the exit code is 6. With --no-atomic or --consistency stale, it may show only a part of a
+/// transaction.
 ///
-/// Different shards are read at different times, so the listing may show only a part of a transaction. With --atomic
-/// it shows a consistent snapshot of all shards, or fails.
-///
-/// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/.
+/// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/. Those of the lock NAME are
+/// listed only with --locks, or with the prefix NAME// or NAME/once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate range                       all keys
@@ -40,7 +39,6 @@ const NOW: Point = Point::Plain(0);
   quorate range --prefix user: --limit 10
   quorate range --prefix user: --keys-only | wc -l
   quorate range --prefix user: --count
-  quorate range --prefix account: --atomic             a consistent snapshot of all shards
   quorate range --prefix user: --at 42                 the keys at revision 42
   quorate range --prefix user: --backup monday.backup  the keys in a backup; needs no cluster
   quorate range --backup backups/ --at 3d              the keys three days ago, from the archive
@@ -66,9 +64,15 @@ pub(super) struct Args {
     /// With --backup, list them as they were at this time: 3d, 14:31 or '2027-01-04 14:31:20Z'.
     #[arg(long, value_name = "REV", value_parser = At::parse)]
     at: Option<At>,
-    /// Show a consistent snapshot of all shards
-    #[arg(long)]
+    /// Names the default
+    #[arg(long, hide = true)]
     atomic: bool,
+    /// Read each shard at a moment of its own, and continue with the current keys after a compaction
+    #[arg(long, conflicts_with = "atomic")]
+    no_atomic: bool,
+    /// Include the keys of locks, and the records of --once-per
+    #[arg(long)]
+    locks: bool,
     /// List the keys of this backup, or this directory of backups, instead of a cluster; `-` for standard input
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["atomic", "sort", "reverse", "consistency", "node", "shard"])]
@@ -125,6 +129,18 @@ async fn count(client: &Client, range: Range, at: Point) -> Result<u64, ClerkErr
     }
 }
 
+/// Explains a listing that has lost its state. `advice` continues the remedy.
+pub(super) fn cut_short(error: ClerkError, advice: &str) -> Failure {
+    if !matches!(error, ClerkError::Compacted { .. }) {
+        return error.into();
+    }
+    let text = format!(
+        "the listing is incomplete, because the history was compacted before its last page; list the keys \
+         again{advice}. A larger history.max_bytes gives a slow reader more time"
+    );
+    Failure::new(exit::INCOMPLETE, text)
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let bytes = |text: &Option<String>| text::parse_bytes(text.as_deref().unwrap_or_default(), self.hex);
@@ -139,7 +155,12 @@ impl Args {
         }
         let at = self.at.as_ref().map_or(Ok(NOW), At::point)?;
         self.cluster.run(async |client| {
-            let client = self.read.apply(&if self.atomic { client.atomic() } else { client.clone() })?;
+            let client = match (self.atomic, self.no_atomic) {
+                (true, _) => client.atomic(),
+                (_, true) => client.non_atomic(),
+                _ => client.clone(),
+            };
+            let client = self.read.apply(&if self.locks { client.including_locks() } else { client })?;
             let at = at.of_range(&client, &range).await?;
             if self.atomic && matches!(at, Point::OfShards(_)) {
                 return Err(Failure::usage(
@@ -155,17 +176,24 @@ impl Args {
     }
 
     fn list_backup(&self, file: &Path, range: &Range) -> Result<u8, Failure> {
-        let mut saved = backup::list(file, self.at.as_ref(), range, &self.cluster)?;
-        if self.count {
-            return print(self.cluster.json, saved.count(), &json!({"count": saved.count()}));
-        }
+        // Only its value shows that a key is the record of a job.
+        let with_values = Range { keys_only: false, ..range.clone() };
+        let mut saved = backup::list(file, self.at.as_ref(), &with_values, &self.cluster)?;
+        let includes_locks = self.locks || is_asked_for(&range.start, &range.end);
         let mut out = Output::new(self.cluster.json);
         let mut records = saved.items().map_err(backup::unsortable)?;
-        for _ in 0..self.limit.unwrap_or(usize::MAX) {
-            let Some(record) = records.next().map_err(backup::unsortable)? else { break };
-            self.print(&record, &mut out)?;
+        let mut count = 0;
+        while count < self.limit.unwrap_or(usize::MAX)
+            && let Some(record) = records.next().map_err(backup::unsortable)?
+        {
+            if includes_locks || LockKey::of(&record).is_none() {
+                count += 1;
+                if !self.count {
+                    self.print(&record, &mut out)?;
+                }
+            }
         }
-        out.finish()
+        if self.count { print(self.cluster.json, count, &json!({"count": count})) } else { out.finish() }
     }
 
     async fn list(&self, client: &Client, range: Range, at: Point) -> Result<u8, Failure> {
@@ -186,7 +214,10 @@ impl Args {
                 Point::Plain(at) => client.select(Select { at, ..select }),
                 Point::OfShards(moment) => client.select_at(select, moment),
             };
-            while print_page(selection.next().await?)? {}
+            let mut page = selection.next().await?;
+            while print_page(page)? {
+                page = selection.next().await.map_err(|error| cut_short(error, ""))?;
+            }
             return out.finish();
         }
         let mut pages = if range.start.starts_with(RESERVED_KEYS.as_bytes()) {
@@ -194,12 +225,8 @@ impl Args {
         } else {
             client.pages(range).without_reserved_keys()
         };
-        while print_page(pages.next().await?)? {}
-        if pages.was_compacted() {
-            warn(
-                "the history was compacted during the listing, so later keys show a newer state than earlier ones",
-            );
-        }
+        let advice = ", or add --no-atomic";
+        while print_page(pages.next().await.map_err(|error| cut_short(error, advice))?)? {}
         out.finish()
     }
 

@@ -337,7 +337,8 @@ impl Undo<'_> {
             );
             return Err(Failure::new(exit::REFUSED, text));
         }
-        Ok(exit::OK)
+        let is_complete = plan.gaps.is_empty() && plan.unproven == 0 && plan.other_parts.keys == 0;
+        Ok(if is_complete { exit::OK } else { exit::INCOMPLETE })
     }
 }
 

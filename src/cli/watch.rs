@@ -63,6 +63,9 @@ pub(super) struct Args {
     /// Add the record before each change to the JSON output
     #[arg(long)]
     previous: bool,
+    /// Include the keys of locks, and the records of --once-per
+    #[arg(long)]
+    locks: bool,
     /// Exit after N changes; listed keys do not count
     #[arg(long, value_name = "N")]
     count: Option<usize>,
@@ -79,7 +82,10 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let options = self.options()?;
-        self.cluster.run(async |client| self.follow(client, options).await)
+        self.cluster.run(async |client| {
+            let client = if self.locks { client.including_locks() } else { client.clone() };
+            self.follow(&client, options).await
+        })
     }
 
     fn options(&self) -> Result<WatchOptions, Failure> {

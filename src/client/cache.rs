@@ -102,7 +102,7 @@ impl Client {
     /// Like [`cache`](Self::cache), without waiting for the keys. Until they are there, reads fail.
     #[doc(hidden)]
     pub fn start_cache(&self, prefix: Vec<u8>) -> Cache {
-        let shared = Arc::new(Shared::new(Range::prefix(prefix)));
+        let shared = Arc::new(Shared::new(self.listed(Range::prefix(prefix))));
         let (stop, stopped) = oneshot::channel();
         let client = self.with_consistency(Consistency::Linearizable);
         // If this fails, the follower is dropped, which ends the copy.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{ClientOptions, Fence};
+use super::{ClientOptions, Fence, OuterLock};
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::notation::parse_endpoint;
@@ -18,8 +18,8 @@ pub const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 pub(crate) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
 /// The fence that `quorate lock` gives its command.
 pub(crate) const FENCE_VARIABLE: &str = "QUORATE_FENCE";
-/// The fences of the enclosing locks when `quorate lock` commands are nested, one fence per line.
-pub(crate) const OUTER_FENCES_VARIABLE: &str = "QUORATE_OUTER_FENCES";
+/// All locks under which a process runs, with their clusters, separated by spaces. The innermost is the last.
+pub(crate) const LOCKS_VARIABLE: &str = "QUORATE_INTERNAL_LOCKS";
 const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
 /// The variables that say which user a client is.
 pub(crate) const LOGIN_VARIABLES: [&str; 4] =
@@ -60,10 +60,20 @@ impl ClientOptions {
     }
 }
 
-/// Returns the fences of each `quorate lock` under which this process was started. The locks may have ended since.
-pub(crate) fn inherited_fences() -> Vec<Fence> {
-    let texts = [OUTER_FENCES_VARIABLE, FENCE_VARIABLE].map(|name| std::env::var(name).unwrap_or_default());
-    texts.iter().flat_map(|text| text.lines()).filter_map(|line| Fence::parse(line).ok()).collect()
+/// Returns each `quorate lock` under which this process was started. The locks may have ended since.
+pub(crate) fn outer_locks() -> Vec<OuterLock> {
+    let [fence, locks] = [FENCE_VARIABLE, LOCKS_VARIABLE].map(|name| std::env::var(name).unwrap_or_default());
+    outer_locks_in(&fence, &locks)
+}
+
+fn outer_locks_in(fence: &str, locks: &str) -> Vec<OuterLock> {
+    let Ok(fence) = Fence::parse(fence) else { return Vec::new() };
+    let mut locks = Vec::from_iter(locks.split_whitespace().filter_map(OuterLock::parse));
+    // A fence that was passed on by hand, as through ssh, names no cluster.
+    if locks.last().is_none_or(|innermost| innermost.fence != fence) && fence.lease().is_some() {
+        locks.push(OuterLock { fence, addresses: Vec::new() });
+    }
+    locks
 }
 
 fn invalid(variable: &str, error: impl std::fmt::Display) -> ClerkError {

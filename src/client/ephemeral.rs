@@ -104,8 +104,9 @@ impl Client {
         let registration = self.own_keys.as_ref().map(|keys| keys.register(&own));
         let (keep, dropped) = oneshot::channel();
         let (report, deleted) = oneshot::channel();
-        // The keeper starts first, so that a put that fails or is cancelled leaves no key.
-        let keeper = own.clone().keep_until(client.clone(), dropped);
+        // The keeper starts first, so that a put that fails or is cancelled leaves no key. It replaces no other key, so
+        // it may outlive the locks under which the key was put.
+        let keeper = own.clone().keep_until(Client { outer_locks: None, ..client.clone() }, dropped);
         // The caller may not wait for the result.
         self.runtime.run_keeper(async move { drop(report.send(keeper.await)) })?;
         match if granted.is_ok() { own.start(&client).await } else { granted } {

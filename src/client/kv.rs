@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::lock::OwnQueues;
-use super::{Client, Fence, IntoBytes, unexpected_response};
+use super::{Client, IntoBytes, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::lock_keys::{LockKey, is_asked_for};
 use crate::logic::kv::op::{
-    Command, Compare, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn,
-    Version,
+    Command, Compare, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Relation, Renewal, Reply,
+    Revision, Target, Txn, Version,
 };
 use crate::messages::call::Action;
 use crate::messages::clerk::Renew;
@@ -59,8 +59,26 @@ impl Client {
         version(self.execute(Op::Put { key: key.into_bytes(), value: value.into_bytes(), lifetime }).await?)
     }
 
-    /// Compare and set: puts a value if the key has the expected version (0: the key does not exist). Returns the new
-    /// version.
+    /// Compare and set: puts a value if the key is still what [`get`](Self::get) has returned, which may be `None`.
+    /// Returns whether it has put the value.
+    ///
+    /// # Errors
+    /// See [`ClerkError`].
+    pub async fn put_if_unchanged<K, V>(
+        &self,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
+        seen: Option<&Record>,
+    ) -> Result<bool, ClerkError> {
+        let key = key.into_bytes();
+        let modified: Revision = seen.map_or(0, |record| record.modified);
+        let put = Op::put(key.clone(), value.into_bytes());
+        self.commit(vec![(key, modified)], vec![put]).await.map_err(without_position)
+    }
+
+    /// Puts a value if the key has the expected version (0: the key does not exist). Returns the new version.
+    ///
+    /// Versions begin again when a key is deleted or expires, so prefer [`put_if_unchanged`](Self::put_if_unchanged).
     ///
     /// # Errors
     /// See [`ClerkError`]; [`VersionMismatch`](ClerkError::VersionMismatch) if it has another version,
@@ -139,8 +157,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Operation`](ClerkError::Operation) names the operation that failed. Nothing was changed
-    /// in that case. [`Invalid`](ClerkError::Invalid) if the client is [fenced](Self::fenced) and `or_else` changes
-    /// keys.
+    /// in that case.
     ///
     /// # Examples
     ///
@@ -158,49 +175,16 @@ impl Client {
     /// # }
     /// ```
     pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
-        if txn.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
-            // Boxed, so that the futures of all other writes stay small.
-            return Box::pin(self.txn_sparing_locks(txn)).await;
+        // A command can leave out the keys of locks only once the whole cluster is upgraded, so that is done here.
+        let lists = |op: &Op| {
+            op.is_read() && op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start))
+        };
+        let listing = (!self.includes_locks && txn.ops().any(lists)).then(|| txn.clone());
+        let mut reply = self.change(Command::Txn(txn)).await?;
+        if let Some(txn) = listing {
+            remove_lock_keys(&Op::Txn(Box::new(txn)), &mut reply.result);
         }
-        self.txn_with_fence(txn).await
-    }
-
-    async fn txn_sparing_locks(&self, txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
-        let ops = Vec::from_iter(txn.ops());
-        let spared = self.own_queues(&ops).await?.spare(&txn);
-        let (succeeded, mut results) = self.txn_with_fence(spared).await?;
-        OwnQueues::merge_results(&txn, succeeded, &mut results)?;
-        Ok((succeeded, results))
-    }
-
-    async fn txn_with_fence(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
-        let Some(fence) = &self.fence else { return outcome(self.change(Command::Txn(txn)).await?) };
-        let only_reads =
-            |op: &Op| if let Op::Txn(txn) = op { txn.ops().all(Op::is_read) } else { op.is_read() };
-        if !txn.or_else.iter().all(only_reads) {
-            let text = "a fenced transaction cannot change keys in `or_else`, which also runs when the lock is lost; \
-                        make these changes in a second transaction";
-            return Err(ClerkError::Invalid(text.to_owned()));
-        }
-        let has_conditions = !txn.compare.is_empty();
-        if !mutant!(IgnoresFences) {
-            txn.compare.extend(fence.conditions());
-        }
-        // Shows whether the fence was the condition that failed.
-        txn.or_else.push(Op::Range(Range::version_of(&fence.key())));
-        let (succeeded, mut results) = outcome(self.change(Command::Txn(txn)).await?)?;
-        if succeeded {
-            return Ok((true, results));
-        }
-        let is_held = |entry: &Record| Fence::of_entry(entry) == **fence;
-        match results.pop() {
-            Some(OpResult::Records { records, .. })
-                if has_conditions && records.first().is_some_and(is_held) =>
-            {
-                Ok((false, results))
-            }
-            _ => Err(fence.lost()),
-        }
+        outcome(reply)
     }
 
     /// Executes several operations in order, all or none. Returns their results.
@@ -233,8 +217,11 @@ impl Client {
         if succeeded {
             return Ok(results);
         }
-        for (Compare { key, target, .. }, found) in compare.into_iter().zip(results) {
-            let (Target::Version(expected), OpResult::Records { records, .. }) = (target, found) else {
+        for (Compare { key, target, result, range_end }, found) in compare.into_iter().zip(results) {
+            let is_plain = result == Relation::Equal && range_end.is_empty();
+            let (true, Target::Version(expected), OpResult::Records { records, .. }) =
+                (is_plain, target, found)
+            else {
                 let text = unmet.unwrap_or("a condition of the batch does not hold");
                 return Err(ClerkError::Invalid(text.to_owned()));
             };
@@ -255,15 +242,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn execute(&self, op: Op) -> Result<OpResult, ClerkError> {
-        let sweeps_lock = match &op {
-            Op::DeleteRange { .. } => !Box::pin(self.own_queues(&[&op])).await?.is_empty(),
-            Op::Txn(txn) => !Box::pin(self.own_queues(&Vec::from_iter(txn.ops()))).await?.is_empty(),
-            _ => false,
-        };
-        if self.fence.is_none() && !sweeps_lock {
-            return Ok(self.change(Command::Do(op)).await?.result);
-        }
-        only(self.batch(vec![op]).await)
+        Ok(self.change(Command::Do(op)).await?.result)
     }
 
     /// Executes an operation if its key has the expected version (0: the key does not exist).
@@ -351,7 +330,7 @@ impl Client {
         self.write(Command::Revoke { lease: id }).await.map(drop)
     }
 
-    /// Sends a command unchanged, without the fence of this client, and returns the whole reply.
+    /// Sends a command unchanged, without the fences of this client, and returns the whole reply.
     ///
     /// # Errors
     /// See [`ClerkError`].
@@ -365,6 +344,22 @@ impl Client {
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the operation is not a read.
     pub async fn read(&self, op: Op) -> Result<Reply, ClerkError> {
         reply_in(self.call(self.read_action(op, 0)).await?)
+    }
+}
+
+/// Removes the keys of locks from the records that an operation has listed, unless it has asked for them.
+fn remove_lock_keys(op: &Op, result: &mut OpResult) {
+    match (op, result) {
+        (Op::Txn(txn), OpResult::Txn { succeeded, results }) => {
+            let ops = if *succeeded { &txn.then } else { &txn.or_else };
+            ops.iter().zip(results).for_each(|(op, result)| remove_lock_keys(op, result));
+        }
+        (_, OpResult::Records { records, .. } | OpResult::Selected { records, .. })
+            if op.bounds().is_some_and(|(start, end)| !is_asked_for(start, end)) =>
+        {
+            records.retain(|record| LockKey::of(record).is_none());
+        }
+        _ => {}
     }
 }
 

@@ -8,7 +8,7 @@ use memchr::memmem::find;
 use serde_json::{Value, json};
 
 use super::pages::key_after;
-use super::{Client, LeaseId, Limited, Page, Range, Record, SEPARATOR, Select};
+use super::{Client, LeaseId, Limited, Moment, Page, Range, Record, SEPARATOR, Select};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::hex;
@@ -77,13 +77,21 @@ impl Level {
     }
 
     /// Returns a page in byte order, without the keys of the cluster, and the `after` of the next page, if any.
-    pub(crate) async fn read(&self, client: &Client) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
+    /// All pages that are read with the same `moment`, which is empty at first, show one state if the client does.
+    pub(crate) async fn read(
+        &self,
+        client: &Client,
+        moment: &mut Moment,
+    ) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
         assert!(self.limit > 0, "a page must have room for an entry");
         let all = Range {
             keys_only: self.keys_only,
             max_bytes: PAGE_BYTES as u32,
-            ..Range::prefix(self.prefix.clone())
+            ..client.listed(Range::prefix(self.prefix.clone()))
         };
+        if moment.is_empty() {
+            *moment = client.moment_of(&all).await?;
+        }
         let mut position = self.after.as_ref().map_or(Some(Bytes::new()), |after| self.behind(after));
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
@@ -95,7 +103,11 @@ impl Level {
             let max_keys =
                 if is_wide { WIDE_READ } else { wanted.min(self.limit + 1 - entries.len()) } as u32;
             let Page { records, next } = self
-                .read_range(client, Range { start: start.max(all.start.clone()), max_keys, ..all.clone() })
+                .read_range(
+                    client,
+                    Range { start: start.max(all.start.clone()), max_keys, ..all.clone() },
+                    moment,
+                )
                 .await?;
             let before = entries.len();
             for record in records {
@@ -124,12 +136,17 @@ impl Level {
         Ok((entries, None))
     }
 
-    async fn read_range(&self, client: &Client, range: Range) -> Result<Page, ClerkError> {
+    async fn read_range(
+        &self,
+        client: &Client,
+        range: Range,
+        moment: &mut Moment,
+    ) -> Result<Page, ClerkError> {
         if self.value_bytes == 0 {
-            return client.range(range).await;
+            return client.page_at(range, moment).await;
         }
         let select = Select { value_bytes: self.value_bytes, ..range.into() };
-        let records = client.select(select).next().await?.unwrap_or_default();
+        let records = client.select_at(select, moment.clone()).next().await?.unwrap_or_default();
         Ok(Page { next: records.last().map(|record| key_after(&record.key)), records })
     }
 
@@ -144,7 +161,7 @@ impl Level {
 }
 
 /// Returns `NAME//` if a key is in the queue of a lock: `NAME//LEASE`, or `NAME//limit=N/PART//LEASE` with a limit.
-pub(crate) fn queue_of_entry(key: &Bytes) -> Option<Bytes> {
+fn queue_of_entry(key: &Bytes) -> Option<Bytes> {
     let length = find(key, SEPARATOR)? + SEPARATOR.len();
     let rest = str::from_utf8(&key[length..]).ok()?;
     let has_limit = Limited::parse(key).is_some_and(|entry| entry.name_length + SEPARATOR.len() == length);

@@ -1,10 +1,10 @@
 //! Distributed locks: at most one client holds a lock, and a fencing token identifies the holder to the store.
 //!
 //! Each waiting client has an entry in the queue of the lock `NAME`: the key `NAME//LEASE`, under its lease. The
-//! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
-//! support for locks. etcd's clients work the same way. Begin reading at `queue`, which implements that algorithm.
-//! `claim` runs it for a caller in this process, and `ticket` for a client of the HTTP port. Elections, and locks with
-//! several holders (`limit`), are built on such queues.
+//! oldest key holds the lock, and the revision that created it is the fencing token. etcd's clients work the same
+//! way, and both kinds wait for each other. `fencing` adds fences to changes. Begin reading at `queue`, which
+//! implements that algorithm. `claim` runs it for a caller in this process, and `ticket` for a client of the HTTP port.
+//! Elections, and locks with several holders (`limit`), are built on such queues.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
@@ -12,10 +12,10 @@
 mod claim;
 mod election;
 mod fence;
+mod fencing;
 mod limit;
 mod queue;
 mod slots;
-mod spare;
 #[cfg(feature = "server")]
 mod ticket;
 mod wait;
@@ -30,19 +30,18 @@ use tokio::sync::oneshot;
 use self::claim::{CheckFirst, LockTask, SharedState, State};
 pub use self::election::{Election, Leader, Leadership, Observer};
 pub use self::fence::Fence;
+pub(super) use self::fencing::Fencing;
+pub use self::fencing::OuterLock;
 pub(crate) use self::limit::Limited;
-pub(super) use self::spare::OwnQueues;
 #[cfg(feature = "server")]
 pub(crate) use self::ticket::LockTicket;
 use super::clock::LeaseClock;
 use super::{Client, IntoBytes};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{LeaseId, Lifetime, Op, Range, Record, Revision};
+pub(crate) use crate::logic::kv::lock_keys::SEPARATOR;
+use crate::logic::kv::op::{LeaseId, Lifetime, LockKeys, Op, Range, Record, Revision};
 use crate::messages::client::Consistency;
-
-/// Separates the name of a lock from the leases in its queue.
-pub(crate) const SEPARATOR: &[u8] = b"//";
 
 /// The default time to live of a lock whose holder has stopped responding.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -116,10 +115,8 @@ impl Client {
     /// Returns the lock with this name. It can protect keys of any shards. The name must not end with `/` or
     /// contain `//`.
     pub fn lock<K>(&self, name: impl IntoBytes<K>) -> Lock {
-        let client =
-            Client { fence: None, unsettled: None, ..self.with_consistency(Consistency::Linearizable) };
         Lock {
-            client,
+            client: self.for_locks(),
             name: name.into_bytes(),
             limit: 1,
             owner: Bytes::new(),
@@ -129,28 +126,10 @@ impl Client {
         }
     }
 
-    /// Returns a clone of this client whose changes of keys are rejected with [`LockLost`](ClerkError::LockLost)
-    /// unless the fence still holds its lock. Reads and lease operations are not affected.
-    pub fn fenced(&self, fence: Fence) -> Client {
-        Client { fence: Some(Arc::new(fence)), ..self.clone() }
-    }
-
-    /// Warns once if the keys of a folder include the queue of the lock with the same name.
-    pub(super) fn warn_of_listed_lock(&self, folder: &[u8], records: &[Record]) {
-        let Some(name) = folder.strip_suffix(b"/") else { return };
-        let is_entry = |record: &Record| {
-            let Lifetime::Lease(lease) = record.lifetime else { return false };
-            let rest = record.key.strip_prefix(name).and_then(|rest| rest.strip_prefix(SEPARATOR));
-            rest.is_some_and(|rest| rest == lease.to_string().as_bytes())
-        };
-        if records.iter().any(is_entry) && !self.runtime.has_warned_of_lock.swap(true, Ordering::Relaxed) {
-            let name = String::from_utf8_lossy(name);
-            tracing::warn!(
-                target: "quorate::client",
-                "the keys in {name}/ include those of the lock {name}; give it another name, such as locks/{name}, \
-                 but stop all its users first, because two names do not exclude each other"
-            );
-        }
+    /// Returns the client with which locks and jobs keep their own keys.
+    pub(super) fn for_locks(&self) -> Client {
+        let client = self.unfenced().non_atomic().with_consistency(Consistency::Linearizable);
+        Client { unsettled: None, ..client }
     }
 
     /// Waits until this client and its clones have released all locks and left all queues. Dropping a guard, or a
@@ -173,9 +152,14 @@ impl Client {
     /// Returns all holders of a lock.
     #[doc(hidden)]
     pub async fn lock_queue<K>(&self, name: impl IntoBytes<K>) -> Result<LockQueue, ClerkError> {
-        let entries = self.lock(name).entries().await?;
+        let lock = self.lock(name);
+        let mut entries = lock.entries().await?;
         let limit =
             entries.first().and_then(|first| Limited::parse(&first.key)).map_or(1, |first| first.limit);
+        if limit == 1 {
+            entries.extend(lock.first_of_etcd(&lock.prefix().await?).await?);
+            entries.sort_by_key(|entry| entry.created);
+        }
         let has_slot = |entry: &&Record| Limited::parse(&entry.key).is_some_and(|entry| entry.slot.is_some());
         let holding: Vec<&Record> = if limit == 1 {
             entries.iter().take(1).collect()
@@ -259,6 +243,17 @@ impl Lock {
             return Err(ClerkError::Invalid(text.to_owned()));
         }
         Ok(queue_of_lock(&self.name, self.client.sharding().await?))
+    }
+
+    /// Returns the oldest entry that a client of etcd has in the queue of this lock.
+    async fn first_of_etcd(&self, queue: &Bytes) -> Result<Option<Record>, ClerkError> {
+        // With braces added, the name cannot be that of a key at the etcd port.
+        if !queue.starts_with(&self.name) {
+            return Ok(None);
+        }
+        let range = Range { max_keys: 1, lock_keys: LockKeys::OfEtcd, ..Range::prefix(queue.clone()) };
+        // A node of 0.8.0 returns the first native entry.
+        Ok(self.client.range(range).await?.records.pop().filter(|entry| !entry.key.starts_with(queue)))
     }
 
     /// Returns all entries of the queue. The first one holds the lock.

@@ -6,22 +6,37 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::kv::{found, outcome};
-use super::{Client, Consistency, IntoBytes, unexpected_response, without_position};
+use super::moment::Moment;
+use super::pages::key_after;
+use super::{Client, Consistency, IntoBytes, key_at, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, Op, Record, Reply, Txn};
+use crate::logic::kv::op::{
+    Command, Compare, Op, OpResult, Range, Record, Relation, Reply, Revision, Target, Txn,
+};
 
 /// The most keys in one request. A shard with lower limits gets fewer.
 const KEYS_PER_READ: usize = 512;
 
 type Found = Result<Vec<Option<Record>>, ClerkError>;
 
+/// The keys of one read.
+struct Part {
+    shard: ShardId,
+    /// The revision of the shard at the time of the read.
+    revision: Revision,
+    /// The position of each key among all keys, and its record.
+    records: Vec<(usize, Option<Record>)>,
+}
+
 impl Client {
-    /// Returns the record of each key, in the same order, with `None` for a missing one. Each key is read as by
-    /// [`get`](Self::get). An [atomic](Self::atomic) client reads all of them at one moment.
+    /// Returns the record of each key, in the same order, with `None` for a missing one. They show one state, unless
+    /// the client is [non-atomic](Self::non_atomic) or its reads are stale.
     ///
     /// # Errors
-    /// As for `get`. For an atomic client, the limits of a transaction apply.
+    /// As for [`get`](Self::get). If the keys are in several shards, are too many for one transaction, and change
+    /// during the call, the user needs the right to read all keys between them.
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes<K>>,
@@ -30,46 +45,74 @@ impl Client {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        if self.is_atomic {
-            return self.get_at_one_moment(&keys).await;
+        let reads_one_state = self.reads_one_state()?;
+        let mut parts = self.get_parts(&keys, &Moment::new()).await?;
+        if reads_one_state && parts.len() > 1 && !self.are_unchanged(&keys, &parts).await? {
+            let mut moment = Moment::from_iter(parts.iter().map(|part| (part.shard, part.revision)));
+            if moment.len() > 1 {
+                match self.write(Command::Txn(reading(&keys, 0))).await.map_err(without_position) {
+                    Err(error) if is_too_large(&error) => moment = self.take_moment(&covering(&keys)).await?,
+                    reply => return records_of(reply?, &keys),
+                }
+            }
+            parts = self.get_parts(&keys, &moment).await?;
         }
-        let sharding = self.sharding().await?;
         let mut records = vec![None; keys.len()];
-        let mut by_shard: BTreeMap<ShardId, (Vec<usize>, Vec<Bytes>)> = BTreeMap::new();
-        for (position, key) in keys.into_iter().enumerate() {
-            let shard = self.shard.unwrap_or_else(|| sharding.shard_of(&key));
-            let (positions, keys) = by_shard.entry(shard).or_default();
-            positions.push(position);
-            keys.push(key);
-        }
-        let reads = by_shard.into_iter().map(|(shard, (positions, keys))| async move {
-            Ok::<_, ClerkError>(positions.into_iter().zip(self.with_shard(shard).get_in_shard(&keys).await?))
-        });
-        for (position, record) in try_join_all(reads).await?.into_iter().flatten() {
+        for (position, record) in parts.into_iter().flat_map(|part| part.records) {
             records[position] = record;
         }
         Ok(records)
     }
 
-    async fn get_in_shard(&self, keys: &[Bytes]) -> Found {
-        let mut records = Vec::with_capacity(keys.len());
-        let mut most = KEYS_PER_READ;
-        while let Some(part) = keys[records.len()..].chunks(most).next() {
-            if let [key] = part {
-                records.push(self.get(key).await?);
-                continue;
-            }
-            match self.read(Op::Txn(Box::new(reading(part)))).await.map_err(without_position) {
-                // The values are large, or the cluster is too old for such a read.
-                Err(ClerkError::Limit { .. } | ClerkError::Invalid(_)) => most = part.len() / 2,
-                reply => records.extend(records_of(reply?, part)?),
-            }
+    /// Reads keys with few requests, in the shards of a moment at their revisions.
+    async fn get_parts(&self, keys: &[Bytes], moment: &Moment) -> Result<Vec<Part>, ClerkError> {
+        let sharding = self.sharding().await?;
+        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        for (position, key) in keys.iter().enumerate() {
+            by_shard.entry(self.shard.unwrap_or_else(|| sharding.shard_of(key))).or_default().push(position);
         }
-        Ok(records)
+        let reads = by_shard.into_iter().map(|(shard, positions)| async move {
+            let client = self.with_shard(shard);
+            let at = moment.get(&shard).copied().unwrap_or(0);
+            let mut parts = Vec::new();
+            let mut rest = &positions[..];
+            let mut most = KEYS_PER_READ;
+            while let Some(positions) = rest.chunks(most).next() {
+                let keys = Vec::from_iter(positions.iter().map(|position| keys[*position].clone()));
+                let op = if let [key] = &keys[..] {
+                    get_at(key, at)
+                } else {
+                    Op::Txn(Box::new(reading(&keys, at)))
+                };
+                match client.read(op).await.map_err(without_position) {
+                    // The values are large, or the limits are low.
+                    Err(error) if is_too_large(&error) && keys.len() > 1 => most = keys.len() / 2,
+                    reply => {
+                        let reply = reply?;
+                        let revision = reply.revision;
+                        let records = positions.iter().copied().zip(records_of(reply, &keys)?).collect();
+                        parts.push(Part { shard, revision, records });
+                        rest = &rest[positions.len()..];
+                    }
+                }
+            }
+            Ok::<_, ClerkError>(parts)
+        });
+        Ok(try_join_all(reads).await?.into_iter().flatten().collect())
     }
 
-    async fn get_at_one_moment(&self, keys: &[Bytes]) -> Found {
-        records_of(self.write(Command::Txn(reading(keys))).await.map_err(without_position)?, keys)
+    /// Whether no key has changed since it was read. The check waits for the transactions that have reserved these
+    /// keys, so the records were all current between the last read and the first check.
+    async fn are_unchanged(&self, keys: &[Bytes], parts: &[Part]) -> Result<bool, ClerkError> {
+        let checks = parts.iter().map(|part| async move {
+            let is_unchanged = |(position, _): &(usize, _)| Compare {
+                result: Relation::Less,
+                ..Compare::new(keys[*position].clone(), Target::Changed(part.revision + 1))
+            };
+            let txn = Txn { compare: part.records.iter().map(is_unchanged).collect(), ..Txn::default() };
+            Ok::<_, ClerkError>(outcome(self.with_shard(part.shard).read(Op::Txn(Box::new(txn))).await?)?.0)
+        });
+        Ok(!try_join_all(checks).await?.contains(&false))
     }
 
     /// Puts several keys of any shards, all or none.
@@ -100,14 +143,40 @@ impl Client {
     }
 }
 
-fn reading(keys: &[Bytes]) -> Txn {
-    Txn { then: keys.iter().map(|key| Op::Get { key: key.clone() }).collect(), ..Txn::default() }
+/// A reply that does not fit in a frame is refused as invalid.
+fn is_too_large(error: &ClerkError) -> bool {
+    matches!(error, ClerkError::Limit { .. } | ClerkError::Invalid(_))
+}
+
+/// Returns the read of a key at a revision; 0 means now. The keys of the cluster have no history.
+fn get_at(key: &Bytes, at: Revision) -> Op {
+    if at == 0 || key.starts_with(RESERVED_KEYS.as_bytes()) {
+        return Op::Get { key: key.clone() };
+    }
+    Op::Select(Box::new(key_at(key.clone(), at)))
+}
+
+fn reading(keys: &[Bytes], at: Revision) -> Txn {
+    Txn { then: keys.iter().map(|key| get_at(key, at)).collect(), ..Txn::default() }
+}
+
+/// Returns the smallest range with all keys.
+fn covering(keys: &[Bytes]) -> Range {
+    let [first, last] = [keys.iter().min(), keys.iter().max()].map(|key| key.expect("there are keys"));
+    Range { start: first.clone(), end: key_after(last), ..Range::default() }
 }
 
 fn records_of(reply: Reply, keys: &[Bytes]) -> Found {
-    let (_, results) = outcome(reply)?;
+    let results = match reply.result {
+        OpResult::Txn { results, .. } => results,
+        result => vec![result],
+    };
     if results.len() != keys.len() {
         return Err(unexpected_response());
     }
-    results.into_iter().map(found).collect()
+    let record = |result| match result {
+        OpResult::Selected { mut records, .. } => Ok(records.pop()),
+        result => found(result),
+    };
+    results.into_iter().map(record).collect()
 }

@@ -177,8 +177,6 @@ pub(crate) use self::moment::Moment;
 #[cfg(feature = "cli")]
 pub(crate) use self::once::LastSuccess;
 pub use self::once::Once;
-#[cfg(feature = "server")]
-pub(crate) use self::once::{JobKey, job_key};
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
 pub(crate) use self::runtime::RelayingNode;
@@ -192,7 +190,7 @@ pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, W
 #[doc(hidden)]
 pub use self::{ephemeral::OwnKeys, transaction::RetryTurn};
 #[doc(hidden)]
-pub use self::{lock::LockQueue, once::OnceCall};
+pub use self::{lock::LockQueue, lock::OuterLock, once::OnceCall};
 use crate::actors::clerk::ClerkSettings;
 use crate::actors::clerk::core::ClerkOptions;
 use crate::logic::access::Principal;
@@ -310,8 +308,11 @@ pub struct Client {
     fail_fast: bool,
     consistency: Consistency,
     fence: Option<Arc<Fence>>,
-    /// Whether calls on a range are atomic across shards.
-    is_atomic: bool,
+    outer_locks: Option<Arc<[OuterLock]>>,
+    /// Whether calls on several keys must be atomic, if the caller has chosen.
+    atomicity: Option<bool>,
+    /// Whether listings, counts and watches include the keys of locks.
+    includes_locks: bool,
     /// The node that answers stale reads. `None`: any node.
     node: Option<NodeId>,
     /// Set if the client keeps receipts.
@@ -334,13 +335,14 @@ impl Client {
 
     /// Creates a client with its own background thread, for any program that uses tokio.
     ///
-    /// Does not wait for a connection: the first call does.
+    /// Does not wait for a connection: the first call does. In a process below `quorate lock`, the client's changes
+    /// carry the [fences](Self::fenced) of those locks.
     ///
     /// # Errors
     /// [`Invalid`](ClerkError::Invalid) if there is no address; [`Unavailable`](ClerkError::Unavailable) if the
     /// thread cannot be started.
     pub async fn connect(options: ClientOptions) -> Result<Client, ClerkError> {
-        Ok(Client::new(ClerkRuntime::start(options, true, None).await?))
+        Ok(Client::new(ClerkRuntime::start(options, true, None).await?).under(environment::outer_locks()))
     }
 
     /// Creates a client that runs on the current thread, which saves a switch between threads. For programs that run
@@ -352,7 +354,7 @@ impl Client {
     /// # Panics
     /// If called outside a `LocalSet`.
     pub async fn local(options: ClientOptions) -> Result<Client, ClerkError> {
-        Ok(Client::new(ClerkRuntime::start(options, false, None).await?))
+        Ok(Client::new(ClerkRuntime::start(options, false, None).await?).under(environment::outer_locks()))
     }
 
     /// Like [`local`](Self::local), for a node that passes the answers on to its own clients.
@@ -398,7 +400,9 @@ impl Client {
             fail_fast: false,
             consistency: Consistency::Linearizable,
             fence: None,
-            is_atomic: false,
+            outer_locks: None,
+            atomicity: None,
+            includes_locks: false,
             node: None,
             unsettled: None,
             own_keys: Some(Arc::default()),

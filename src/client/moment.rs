@@ -2,36 +2,88 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
+
 use super::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision, Txn};
+use crate::logic::kv::op::{Audit, Command, Op, OpResult, Range, Revision, Revisions, Txn};
 
 /// The revision at which to read each shard.
 pub(crate) type Moment = BTreeMap<ShardId, Revision>;
 
 impl Client {
-    /// Returns a clone of this client whose calls on a range are atomic across shards, at the cost of one transaction
-    /// over all shards of the range. [`pages`](Self::pages), [`range`](Self::range), [`select`](Self::select) and
-    /// [`count`](Self::count) show one moment, and [`delete_range`](Self::delete_range) deletes all keys or none.
-    ///
-    /// A call that cannot keep this promise fails: if the history loses the moment before the last page, and with
-    /// stale reads.
+    /// Returns a clone of this client whose calls on several keys are atomic, which is the default unless its reads are
+    /// stale. With stale reads, this clone's calls fail instead.
     pub fn atomic(&self) -> Client {
-        Client { is_atomic: true, ..self.clone() }
+        Client { atomicity: Some(true), ..self.clone() }
     }
 
-    /// Returns the revisions at which this client must read a range. There are none unless it is atomic and the range
-    /// is in several shards.
-    pub(super) async fn moment_of(&self, range: &Range) -> Result<Moment, ClerkError> {
-        if self.is_atomic && self.reads_stale() {
+    /// Returns a clone of this client whose calls on several keys are cheaper, but may show or make only a part of a
+    /// change.
+    ///
+    /// By default, [`pages`](Self::pages), [`range`](Self::range), [`select`](Self::select), [`count`](Self::count) and
+    /// [`get_many`](Self::get_many) show one state of all shards or fail, and [`delete_range`](Self::delete_range)
+    /// deletes all keys or none. With this clone, each shard acts at a moment of its own, and `pages` continues with
+    /// the current keys if the history loses the revision of its first page.
+    pub fn non_atomic(&self) -> Client {
+        Client { atomicity: Some(false), ..self.clone() }
+    }
+
+    /// Whether a read of several keys must show one state.
+    pub(super) fn reads_one_state(&self) -> Result<bool, ClerkError> {
+        if self.atomicity == Some(true) && self.reads_stale() {
             let text = "stale reads cannot show one moment; choose another consistency";
             return Err(ClerkError::Invalid(text.to_owned()));
         }
-        if !self.is_atomic || self.shards_of_range(&Op::Range(range.clone())).await?.len() == 1 {
+        Ok(self.atomicity.unwrap_or(!self.reads_stale()))
+    }
+
+    /// Returns the revisions at which this client must read a range. There are none unless it reads one state, and the
+    /// range is in several shards.
+    pub(crate) async fn moment_of(&self, range: &Range) -> Result<Moment, ClerkError> {
+        // The keys of the cluster have no history.
+        if !self.reads_one_state()? || range.start.starts_with(RESERVED_KEYS.as_bytes()) {
             return Ok(Moment::new());
         }
-        self.take_moment(range).await
+        let shards = self.shards_of_range(&Op::Range(range.clone())).await?;
+        if shards.len() == 1 {
+            return Ok(Moment::new());
+        }
+        // Boxed, so that the futures of reads in one shard stay small.
+        Box::pin(async {
+            match self.quiet_moment(range, &shards).await? {
+                Some(moment) => Ok(moment),
+                None => self.take_moment(range).await,
+            }
+        })
+        .await
+    }
+
+    /// Finds a moment with two rounds of reads, which delay no write. Returns `None` if the range changes meanwhile.
+    ///
+    /// The first round learns a revision of each shard. The second waits for the transactions that have reserved keys
+    /// of the range, and finds no later change. So between the rounds, the range was as it is at these revisions.
+    async fn quiet_moment(&self, range: &Range, shards: &[ShardId]) -> Result<Option<Moment>, ClerkError> {
+        let changes_after = |shard: ShardId, after: Revision| async move {
+            let request = Audit {
+                start: range.start.clone(),
+                end: range.end.clone(),
+                revisions: Revisions { min: after.saturating_add(1), max: 0 },
+                max_changes: 1,
+                ..Audit::default()
+            };
+            let reply = self.with_shard(shard).read(Op::Audit(Box::new(request))).await?;
+            let OpResult::Audit(page) = reply.result else { return Err(unexpected_response()) };
+            Ok((reply.revision, page.entries.is_empty() && page.next.is_none() && page.oldest <= after))
+        };
+        let first = try_join_all(shards.iter().map(|shard| changes_after(*shard, Revision::MAX))).await?;
+        let moment =
+            Moment::from_iter(shards.iter().copied().zip(first.into_iter().map(|(revision, _)| revision)));
+        let second = try_join_all(moment.iter().map(|(shard, after)| changes_after(*shard, *after))).await?;
+        let is_quiet = second.into_iter().all(|(_, is_quiet)| is_quiet);
+        Ok((is_quiet || mutant!(TrustsFirstRevisions)).then_some(moment))
     }
 
     /// Returns the revisions of all shards at one moment.

@@ -15,21 +15,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub(super) use self::calendar::{Zone, system_zone};
-use self::periods::Rule;
+use self::periods::{Misfit, Rule};
 use self::record::Success;
 use super::{Client, Fence, IntoBytes, Lock};
 use crate::logic::clerk_error::ClerkError;
-#[cfg(feature = "server")]
-use crate::logic::kv::op::Record;
+use crate::logic::kv::lock_keys::{ATTEMPT_SUFFIX, SUCCESS_SUFFIX};
 use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
-use crate::messages::client::Consistency;
-
-/// The key that records the last success of a job is the job's name with this suffix.
-const RECORD_SUFFIX: &[u8] = b"/once";
-/// The key of an attempt is the record's key with this suffix. It is separate so that the record exists only after a
-/// success.
-const ATTEMPT_SUFFIX: &[u8] = b"/tried";
 
 /// A job that succeeds once in each period, as returned by [`Client::once`].
 ///
@@ -60,8 +52,7 @@ impl Client {
     /// Returns the job with this name, which is also the name of its [lock](Self::lock). This sends no request.
     pub fn once<K>(&self, name: impl IntoBytes<K>, period: Duration) -> Once {
         let name = name.into_bytes();
-        let client =
-            Client { fence: None, unsettled: None, ..self.with_consistency(Consistency::Linearizable) };
+        let client = self.for_locks();
         Once { lock: client.lock(name.clone()), client, name, period }
     }
 }
@@ -191,27 +182,6 @@ impl Client {
     }
 }
 
-/// The kinds of keys that a job writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg(feature = "server")]
-pub(crate) enum JobKey {
-    Success,
-    Attempt,
-}
-
-/// Returns which kind of job key a record is, if any. The value is checked too, because an application may have an
-/// unrelated key with such a name.
-#[cfg(feature = "server")]
-pub(crate) fn job_key(Record { key, value, .. }: &Record) -> Option<JobKey> {
-    match key.strip_suffix(ATTEMPT_SUFFIX) {
-        Some(rest) if rest.ends_with(RECORD_SUFFIX) => {
-            record::number(value, "tried").map(|_| JobKey::Attempt)
-        }
-        _ if key.ends_with(RECORD_SUFFIX) => Success::parse(value).map(|_| JobKey::Success),
-        _ => None,
-    }
-}
-
 /// The keys of a job.
 #[derive(Clone, Debug)]
 struct Keys {
@@ -238,12 +208,8 @@ impl Attempt {
 
 impl Keys {
     fn of(client: &Client, name: &[u8]) -> Keys {
-        let record = [name, RECORD_SUFFIX].concat();
-        Keys {
-            client: client.clone(),
-            attempt: [&record, ATTEMPT_SUFFIX].concat().into(),
-            record: record.into(),
-        }
+        let [record, attempt] = [SUCCESS_SUFFIX, ATTEMPT_SUFFIX].map(|suffix| [name, suffix].concat().into());
+        Keys { client: client.clone(), record, attempt }
     }
 
     async fn last_success(&self) -> Result<Option<Success>, ClerkError> {
@@ -286,6 +252,7 @@ pub struct OnceCall {
 struct Planned {
     success: Success,
     has_attempt: bool,
+    misfit: Option<Misfit>,
 }
 
 impl OnceCall {
@@ -303,7 +270,7 @@ impl OnceCall {
                     let _ = fenced.put(record.clone(), updated.to_string()).await;
                 }
                 let success = updated.unwrap_or_else(|| last.clone());
-                *self.success.lock() = Some(Planned { success, has_attempt: false });
+                *self.success.lock() = Some(Planned { success, has_attempt: false, misfit: None });
                 return Ok(false);
             }
         }
@@ -317,27 +284,39 @@ impl OnceCall {
             let _ = fenced.put(attempt_key.clone(), format!("tried={}", schedule.first_ms)).await;
         }
         let success = Success { token: fence.token, owner, ..success };
-        *self.success.lock() = Some(Planned { success, has_attempt: attempt != Attempt::Unusable });
+        let misfit = self.rule.misfit(last.as_ref(), schedule);
+        *self.success.lock() = Some(Planned { success, has_attempt: attempt != Attempt::Unusable, misfit });
         if let Some(warning) = self.warning() {
             client.warn(warning);
         }
         Ok(true)
     }
 
-    /// Returns a warning if this call is due, and its schedule runs the job more than once in each period.
+    /// Returns a warning if this call is due, and its schedule does not run the job once in each period.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.success.lock().as_ref()?.success.schedule.filter(|schedule| schedule.runs_too_often())?;
-        Some(format!(
-            "the job {} runs more often than once in each period, because its calls are only a little less than a \
-             period apart; call it once in each period, or at least twice",
-            quoted(&self.keys.record[..self.keys.record.len() - RECORD_SUFFIX.len()])
-        ))
+        let problem = match self.success.lock().as_ref()?.misfit? {
+            Misfit::TooOften => {
+                "runs more often than once in each period, because its calls are only a little less than a period \
+                 apart; call it once in each period, or at least twice"
+            }
+            Misfit::TooRarely => {
+                "skips some calls, although other periods have no call; if each call should run it, make the period \
+                 the shortest time between two calls"
+            }
+            Misfit::RetryRuns => {
+                "runs again soon after its last success, because a new period has begun; if this call is meant as a \
+                 retry, move it into the period of the run, or set a TZ in which it is"
+            }
+        };
+        let name = &self.keys.record[..self.keys.record.len() - SUCCESS_SUFFIX.len()];
+        Some(format!("the job {} {problem}", quoted(name)))
     }
 
     /// Records that the job has succeeded, after [`is_due`](Self::is_due) has returned true.
     pub async fn record(&self, fence: Fence) -> Result<(), ClerkError> {
         let planned = self.success.lock().clone().filter(|planned| planned.success.token == fence.token);
-        let Planned { success, has_attempt } = planned.expect("only a call that was due records a success");
+        let Planned { success, has_attempt, .. } =
+            planned.expect("only a call that was due records a success");
         let fenced = self.keys.client.fenced(fence.clone());
         self.while_held(&fence, || self.write(&fenced, &success, fence.token)).await?;
         if has_attempt {

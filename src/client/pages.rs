@@ -9,7 +9,8 @@ use super::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Op, OpResult, Range, Record, Revision, Select};
+use crate::logic::kv::lock_keys::is_asked_for;
+use crate::logic::kv::op::{LockKeys, Op, OpResult, Range, Record, Revision, Select};
 
 /// One page of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,23 +25,33 @@ pub struct Page {
 struct Current {
     shard: ShardId,
     revision: Revision,
-    /// Whether an earlier revision was wanted that the history does not have.
-    was_compacted: bool,
 }
 
 impl Client {
-    /// Returns an iterator over the pages of a range. They show each shard as it was when the first page was read; see
-    /// [`Pages::is_consistent`] for the exceptions. Different shards are read at different moments, unless the
-    /// client is [atomic](Self::atomic).
+    /// Returns a clone of this client whose listings, counts and watches include the keys of locks and of their jobs.
+    /// By default, they do only if their range lies within the prefix `NAME//` or `NAME/once`.
+    pub fn including_locks(&self) -> Client {
+        Client { includes_locks: true, ..self.clone() }
+    }
+
+    /// Returns the range with which this client lists, counts or watches keys.
+    pub(crate) fn listed(&self, mut range: Range) -> Range {
+        if !self.includes_locks && !is_asked_for(&range.start, &range.end) {
+            range.lock_keys = LockKeys::Excluded;
+        }
+        range
+    }
+
+    /// Returns an iterator over the pages of a range. Together they show one state, unless the client is
+    /// [non-atomic](Self::non_atomic) or its reads are stale.
     pub fn pages(&self, range: Range) -> Pages {
         Pages {
             client: self.clone(),
-            range,
+            range: self.listed(range),
             done: false,
             hides_reserved: false,
             revisions: Moment::new(),
             is_consistent: true,
-            was_compacted: false,
         }
     }
 
@@ -49,8 +60,17 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn range(&self, range: Range) -> Result<Page, ClerkError> {
-        let moment = self.moment_of(&range).await?;
-        Ok(self.range_at(range, &moment).await?.0)
+        let mut moment = self.moment_of(&range).await?;
+        self.page_at(self.listed(range), &mut moment).await
+    }
+
+    /// Returns a page at a moment. If the client reads one state, this adds the shards that the moment lacks.
+    pub(super) async fn page_at(&self, range: Range, moment: &mut Moment) -> Result<Page, ClerkError> {
+        let (page, current) = self.range_at(range, moment).await?;
+        if self.reads_one_state()? {
+            moment.extend(current.iter().map(|current| (current.shard, current.revision)));
+        }
+        Ok(page)
     }
 
     /// Like [`range`](Self::range), but reads shards at these revisions if possible. Also returns the shards whose
@@ -58,24 +78,17 @@ impl Client {
     async fn range_at(&self, range: Range, revisions: &Moment) -> Result<(Page, Vec<Current>), ClerkError> {
         let read = |shard: ShardId, range: Range| async move {
             let client = self.with_shard(shard);
-            let mut was_compacted = false;
             if let Some(at) = revisions.get(&shard) {
                 match client.past_page(range.clone(), *at).await {
                     Ok(page) => return Ok((page, None)),
                     // The system shard has no history.
-                    Err(ClerkError::Invalid(_)) if !self.is_atomic => {}
-                    Err(error) if !error.is_history_lost() => return Err(error),
-                    Err(_) if self.is_atomic => {
-                        return Err(ClerkError::Invalid(format!(
-                            "the history of {shard} has lost revision {at}, so the listing cannot show one moment; \
-                             list the keys again, or raise history.max_bytes"
-                        )));
-                    }
-                    Err(_) => was_compacted = true,
+                    Err(ClerkError::Invalid(_)) if shard == ShardId::SYSTEM => {}
+                    Err(error) if error.is_history_lost() && !self.reads_one_state()? => {}
+                    Err(error) => return Err(error),
                 }
             }
             let (page, revision) = client.current_page(range).await?;
-            Ok::<_, ClerkError>((page, Some(Current { shard, revision, was_compacted })))
+            Ok::<_, ClerkError>((page, Some(Current { shard, revision })))
         };
         let shards = self.shards_of_range(&Op::Range(range.clone())).await?;
         if let [shard] = shards[..] {
@@ -91,11 +104,9 @@ impl Client {
     }
 
     async fn current_page(&self, range: Range) -> Result<(Page, Revision), ClerkError> {
-        let start = range.start.clone();
         let reply = self.read(Op::Range(range)).await?;
         match reply.result {
             OpResult::Records { records, next } => {
-                self.warn_of_listed_lock(&start, &records);
                 Ok((Page { records, next: Some(next).filter(|next| !next.is_empty()) }, reply.revision))
             }
             _ => Err(unexpected_response()),
@@ -157,7 +168,6 @@ pub struct Pages {
     /// The revision at which each shard is read; empty before the first page.
     revisions: Moment,
     is_consistent: bool,
-    was_compacted: bool,
 }
 
 impl Pages {
@@ -172,24 +182,19 @@ impl Pages {
         self.range.keys_only = true;
     }
 
-    /// Whether the pages so far show each shard at one revision. A listing does not fail if it cannot read the past,
-    /// but continues with the current keys, each of them still once and in order. That happens if the history no longer
-    /// has the revision, and for stale reads. The keys of the cluster itself have no
-    /// history and are always current. The listing of an [atomic](Client::atomic) client fails instead.
+    /// Whether the pages so far show each shard at one revision. By default they do, or the listing fails. That of a
+    /// [non-atomic](Client::non_atomic) client, or with stale reads, continues with the current keys if it cannot read
+    /// the past, each of them still once and in order. The keys of the cluster itself are always current.
     pub fn is_consistent(&self) -> bool {
         self.is_consistent
-    }
-
-    /// Whether the history has lost a revision of the listing.
-    pub(crate) fn was_compacted(&self) -> bool {
-        self.was_compacted
     }
 
     /// Returns the next records, which may be empty, or `None` after the last page. After an error, call it again to
     /// retry the same page.
     ///
     /// # Errors
-    /// See [`ClerkError`].
+    /// See [`ClerkError`]. [`Compacted`](ClerkError::Compacted) if the history loses the state of the first page before
+    /// the last one is read; list the keys again.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>, ClerkError> {
         let reserved = Range::prefix(RESERVED_KEYS);
         if self.hides_reserved && self.range.start.starts_with(&reserved.start) {
@@ -218,7 +223,6 @@ impl Pages {
             self.client.range_at(range, if reads_past { &self.revisions } else { &none }).await?;
         if is_first || !is_reserved {
             self.is_consistent &= is_first || current.is_empty();
-            self.was_compacted |= current.iter().any(|current| current.was_compacted);
             self.revisions.extend(current.iter().map(|current| (current.shard, current.revision)));
         }
         match page.next.or(boundary) {

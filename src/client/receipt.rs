@@ -6,6 +6,7 @@
 
 use thiserror::Error;
 
+use super::lock::Fencing;
 use super::{Client, kv, unexpected_response};
 use crate::actors::clerk::core::is_session_full;
 use crate::logic::clerk_error::ClerkError;
@@ -48,7 +49,8 @@ impl std::str::FromStr for Receipt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Settlement {
-    /// It was executed, with this reply. For a transaction, the reply says whether its conditions held.
+    /// It was executed, with this reply. For a transaction, the reply says whether its conditions held. An operation
+    /// with a fence has the reply of a transaction.
     Executed(Reply),
     /// It has had no effect.
     NoEffect,
@@ -80,24 +82,26 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn receipt_for(&self, command: &Command) -> Result<Receipt, ClerkError> {
-        let shard = self.shard.or(self.sharding().await?.shard_of_command(command)?);
+        let (_, command) = Fencing::new(self.fences_of(command).await?, command.clone(), true);
+        let shard = self.shard.or(self.sharding().await?.shard_of_command(&command)?);
         let opened = Client { shard, ..self.clone() }.write(Command::Grant { ttl_ms: 0, window: 1 }).await?;
         Ok(Receipt { session: kv::lease(opened)?.id, seq: 1 })
     }
 
-    /// Like [`write`](Self::write), under the receipt of this command. Calling it again with the same receipt repeats
-    /// the reply, and not the change.
+    /// Like [`write`](Self::write), with the fences of this client, and under the receipt of this command. Calling it
+    /// again with the same receipt repeats the reply, and not the change.
     ///
     /// # Errors
     /// See [`ClerkError`]. [`Maybe`](ClerkError::Maybe) if the receipt has expired, and
     /// [`Invalid`](ClerkError::Invalid) if it was settled before the change was executed.
     pub async fn write_once(&self, receipt: Receipt, command: Command) -> Result<Reply, ClerkError> {
         let can_be_empty = command.txn().is_some_and(|txn| txn.then.is_empty());
+        let (fencing, command) = Fencing::new(self.fences_of(&command).await?, command, true);
         match self.send_under(receipt, command).await? {
             Ok(reply) if reply.result == empty_result() && !can_be_empty => {
                 Err(ClerkError::Invalid(format!("the receipt {receipt} was settled; get a new one")))
             }
-            outcome => Ok(outcome?),
+            outcome => fencing.reply(kv::reply_in(outcome.map_or_else(Answer::Rejected, Answer::Kv))),
         }
     }
 

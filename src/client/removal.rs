@@ -37,15 +37,14 @@ impl Client {
     }
 
     /// Deletes all keys from `range.start` to before `range.end`, except those of the cluster itself, whatever the
-    /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others,
-    /// unless the client is [atomic](Self::atomic) or [fenced](Self::fenced): then the deletion is one transaction.
+    /// limits of the range. Returns their number. The deletion is one transaction, unless the client is
+    /// [non-atomic](Self::non_atomic) and has no fence.
     ///
-    /// The deletion spares the queues of the locks that the caller holds, including their other holders and waiters.
-    /// These are the locks of this client, of its fence, and of each `quorate lock` under which the process runs. A
-    /// range that begins within a queue does delete that queue's keys.
+    /// The keys of locks and of their jobs stay, unless the range lies within the prefix `NAME//` or `NAME/once`.
     ///
     /// # Errors
-    /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
+    /// See [`ClerkError`]. For a non-atomic client, [`is_maybe`](ClerkError::is_maybe) also holds if only some shards
+    /// have deleted their keys.
     pub async fn delete_range(&self, range: Range) -> Result<u64, ClerkError> {
         Ok(self.delete_keys(range, false).await?.count)
     }
@@ -54,34 +53,24 @@ impl Client {
     /// snapshot, which needs permission to read the keys.
     pub(crate) async fn delete_keys(&self, range: Range, is_traced: bool) -> Result<Deletion, ClerkError> {
         let op = &Op::DeleteRange { start: range.start.clone(), end: range.end.clone() };
-        let parts = self.own_queues(&[op]).await?.parts_of(op);
         let shards = self.shards_of_range(op).await?;
-        if self.fence.is_some() || (self.is_atomic && shards.len() > 1) {
+        let is_fenced = !self.fences_of(&Command::Do(op.clone())).await?.is_empty();
+        if is_fenced || (self.atomicity != Some(false) && shards.len() > 1) {
             let client = Client { shard: None, ..self.clone() };
             // A transaction would delete the keys of the other shards, too.
             if client.shards_of_range(op).await? != shards {
                 let text = "a deletion with a fence cannot be limited to one shard; leave out `--shard`";
                 return Err(ClerkError::Invalid(text.to_owned()));
             }
-            return client.delete_together(&range, parts, is_traced).await;
+            return client.delete_together(&range, vec![op.clone()], is_traced).await;
         }
-        if parts.len() > 1 && self.shard.is_none() {
-            return self.delete_together(&range, parts, is_traced).await;
-        }
-        let delete = |shard, part| async move {
-            let Reply { revision, result } = self.with_shard(shard).change(Command::Do(part)).await?;
+        let delete = |shard| async move {
+            let Reply { revision, result } = self.with_shard(shard).change(Command::Do(op.clone())).await?;
             Ok::<_, ClerkError>((count_of(result)?, shard, revision))
         };
-        let mut deletions = Vec::new();
-        for shard in shards {
-            for part in &parts {
-                deletions.push(delete(shard, part.clone()));
-            }
-        }
-        let outcomes = join_all(deletions).await;
+        let outcomes = join_all(shards.into_iter().map(delete)).await;
         let changed = outcomes.iter().flatten().filter(|(count, ..)| *count > 0);
-        // Of several parts in one shard, the first counts.
-        let before = changed.rev().map(|(_, shard, revision)| (*shard, revision.saturating_sub(1))).collect();
+        let before = changed.map(|(_, shard, revision)| (*shard, revision.saturating_sub(1))).collect();
         let count = total(outcomes.into_iter().map(|outcome| outcome.map(|(count, ..)| count)).collect())?;
         Ok(Deletion { count, before })
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -59,7 +58,6 @@ pub(super) struct ClerkRuntime {
     pub(super) held: Mutex<BTreeSet<Bytes>>,
     /// The abandoned leases whose revocation the cluster has not answered yet.
     pub(super) unrevoked: Arc<Mutex<BTreeSet<LeaseId>>>,
-    pub(super) has_warned_of_lock: AtomicBool,
     pub(super) reports: Arc<Reports>,
     pub(super) retries: OnceLock<RetryQueues>,
     /// The connections on which watches and locks wait.
@@ -165,6 +163,12 @@ impl ClerkRuntime {
         self.with_timer(self.clerk.port().ask(KnownSharding, QUERY_TIMEOUT)).await?.ok().flatten()
     }
 
+    /// Returns the addresses of the nodes: those that the user has named, and those that the nodes have.
+    pub(super) async fn addresses(&self) -> Result<Vec<String>, ClerkError> {
+        let known = self.with_timer(self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT)).await;
+        known.and_then(Result::ok).ok_or_else(|| unavailable("the client is restarting; try again"))
+    }
+
     /// Starts a clerk, on a thread of its own or on the current one.
     /// `relay` is the node that passes its answers on, if any.
     pub(super) async fn start(
@@ -217,8 +221,7 @@ impl ClerkRuntime {
     pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
         let mut options = ClientOptions { token, ..self.options.clone() };
         // The nodes that the user has named may be gone by now.
-        let known = self.with_timer(self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT)).await;
-        options.endpoints.extend(known.and_then(Result::ok).unwrap_or_default());
+        options.endpoints.extend(self.addresses().await.unwrap_or_default());
         let (reply, started) = oneshot::channel();
         let relay = self.relay.clone();
         let start =
@@ -278,7 +281,6 @@ impl Parts {
             locks: watch::Sender::new(()),
             held: Mutex::default(),
             unrevoked: Arc::default(),
-            has_warned_of_lock: AtomicBool::new(false),
             reports,
             retries: OnceLock::new(),
             lanes: Lanes::new(max_in_flight),

@@ -30,14 +30,20 @@ impl Client {
     }
 
     /// Returns the number of keys in a range at a revision; 0 means now. Keys of the cluster itself are not counted.
-    /// Each shard counts its keys at a moment of its own, unless the client is [atomic](Self::atomic).
     ///
     /// # Errors
     /// As for [`Selection::next`].
     pub async fn count(&self, range: Range, at: Revision) -> Result<u64, ClerkError> {
-        let select = &Select { range, at, count_only: true, ..Select::default() };
+        let select = Select { at, ..range.into() };
+        self.shards_of_select(&select).await?;
+        let moment = self.moment_of(&select.range).await?;
+        self.count_at(select, &moment).await
+    }
+
+    /// Counts the keys of a selection, in the shards of a moment at their revisions.
+    pub(crate) async fn count_at(&self, select: Select, moment: &Moment) -> Result<u64, ClerkError> {
+        let select = &Select { range: self.listed(select.range.clone()), count_only: true, ..select };
         let shards = self.shards_of_select(select).await?;
-        let moment = &self.moment_of(&select.range).await?;
         let count = |shard| async move {
             let count = self.with_shard(shard).select_once(&at_moment(select, moment, shard)).await?.count;
             count.ok_or_else(unexpected_response)
@@ -58,7 +64,8 @@ impl Client {
     /// # }
     /// ```
     pub fn select(&self, select: Select) -> Selection {
-        let select = Select { count: false, count_only: false, ..select };
+        let select =
+            Select { range: self.listed(select.range.clone()), count: false, count_only: false, ..select };
         Selection { client: self.clone(), select, moment: None, cursors: None }
     }
 
@@ -143,8 +150,8 @@ pub(super) struct Selected {
     pub(super) revision: Revision,
 }
 
-/// The pages of a selection. They show each shard at one revision: the given one, or that of the first page. For an
-/// [atomic](Client::atomic) client, these revisions are those of one moment.
+/// The pages of a selection. They show one state: that of the given revision, or of the first page. For a
+/// [non-atomic](Client::non_atomic) client, each shard has a moment of its own.
 #[derive(Debug)]
 pub struct Selection {
     client: Client,

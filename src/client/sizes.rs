@@ -140,6 +140,7 @@ impl Tally {
         progress: impl Fn(Size),
     ) -> Result<Sizes, ClerkError> {
         let mut rest = Range { max_keys: PAGE_KEYS, ..Range::prefix(self.prefix.clone()) };
+        let client = client.including_locks().non_atomic();
         let select = |range: &Range| client.select(Select { sizes: true, ..range.clone().into() });
         let mut pages = select(&rest);
         loop {

@@ -88,7 +88,8 @@ fn a_lease_keeps_running_while_the_machine_is_suspended() {
 #[test]
 fn pages_follow_each_other() {
     run(true, async {
-        let (client, _) = local().await;
+        // The fake cluster keeps no history, so it cannot be read at one revision.
+        let client = local().await.0.non_atomic();
         for n in 0..25 {
             client.put(format!("p/{n:02}"), "v").await.expect("put");
         }

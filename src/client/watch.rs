@@ -130,9 +130,13 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
     pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, ClerkError> {
-        let options: WatchOptions = options.into();
+        let options = self.watched(options.into());
         let (seats, cursor) = self.prepare_watch(&options).await?;
         Ok(Watch::new(options, cursor).start(&seats))
+    }
+
+    fn watched(&self, options: WatchOptions) -> WatchOptions {
+        WatchOptions { range: self.listed(options.range), ..options }
     }
 
     /// Returns a watch's seats (its places on the polling connections), and its first position.

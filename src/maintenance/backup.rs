@@ -754,7 +754,9 @@ async fn prepare(client: &Client, id: u64, seen_revision: Revision) -> Result<()
             [(Bytes::new(), Bytes::from_static(RESERVED_KEYS.as_bytes())), (behind.clone(), Bytes::new())]
         {
             let first = Range { start, end, max_keys: 1, keys_only: true, ..Range::default() };
-            if let Some(record) = client.with_shard(shard).range(first).await?.records.first() {
+            if let Some(record) =
+                client.with_shard(shard).including_locks().range(first).await?.records.first()
+            {
                 return Err(has_data(&map.cluster, &record.key));
             }
         }

@@ -15,6 +15,8 @@ pub const UNAVAILABLE: u8 = 3;
 pub const MAYBE: u8 = 4;
 /// `mr run --check` has neither confirmed nor refuted a job.
 pub const INCONCLUSIVE: u8 = 5;
+/// The command has given an answer, or made changes, but a part may be missing.
+pub const INCOMPLETE: u8 = 6;
 /// Data on disk is damaged. A restart does not help.
 pub const DAMAGED: u8 = 65;
 /// The node was removed from its cluster. A restart does not help.
@@ -83,6 +85,7 @@ impl Failure {
             USAGE => "usage",
             UNAVAILABLE => "unavailable",
             MAYBE => "maybe",
+            INCOMPLETE => "incomplete",
             DAMAGED => "damaged",
             REMOVED => "removed",
             OUTDATED => "outdated",

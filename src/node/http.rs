@@ -418,7 +418,7 @@ async fn ready(State(state): State<Arc<AppState>>) -> Result<&'static str, Refus
         });
     let client = shard.map_or_else(|| state.client.clone(), |shard| state.client.with_shard(shard));
     let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
-    client.range(any).await.map_err(|_| unavailable("not ready"))?;
+    client.non_atomic().range(any).await.map_err(|_| unavailable("not ready"))?;
     Ok("ok\n")
 }
 

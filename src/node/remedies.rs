@@ -2,9 +2,11 @@
 
 use super::config::Config;
 use super::exit::{self, Failure};
+use crate::client::environment::{FENCE_VARIABLE, outer_locks};
 use crate::logic::capacity::DELETING_IS_USELESS;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::limits::{Exceeded, Limit};
+use crate::logic::kv::quoted;
 use crate::net::absence::may_be_down;
 
 /// Adds an exit code and a remedy to an error of the client.
@@ -25,7 +27,17 @@ impl From<ClerkError> for Failure {
                 "the lease has expired or never existed; create a new one with `quorate lease grant`"
                     .to_owned()
             }
-            ClerkError::LockLost { .. } => format!("{error}; nothing was changed"),
+            ClerkError::LockLost { lock } => {
+                let text = format!(
+                    "the lock {} is no longer held under this fence; nothing was changed",
+                    quoted(lock)
+                );
+                if outer_locks().is_empty() {
+                    text
+                } else {
+                    format!("{text}. To write without the lock, unset {FENCE_VARIABLE}")
+                }
+            }
             ClerkError::Timeout { maybe: true, cause } => {
                 format!("no answer in time ({cause}); the change may or may not have taken effect")
             }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{JobKey, job_key};
 use crate::logic::kv::is_managed;
+use crate::logic::kv::lock_keys::LockKey;
 use crate::logic::kv::op::{Label, Lifetime, Record};
 
 /// What reverting does to a key.
@@ -52,7 +52,7 @@ impl Action {
             return Action::Keep(Kept::Leased);
         }
         // A missing success record may be restored, because that can only prevent its job from running twice.
-        if present.and_then(job_key).is_some() || wanted.and_then(job_key) == Some(JobKey::Attempt) {
+        if present.and_then(LockKey::of).is_some() || wanted.and_then(LockKey::of) == Some(LockKey::Attempt) {
             return Action::Keep(Kept::Once);
         }
         let ttl_of =

@@ -23,6 +23,7 @@ pub(crate) struct Summary {
 
 /// Returns the names that begin with a prefix. It lists all keys with that prefix.
 pub(crate) async fn list(client: &Client, prefix: &str) -> Result<Vec<Summary>, ClerkError> {
+    let client = client.including_locks().non_atomic();
     let mut names = BTreeSet::new();
     let mut pages = client.pages(Range { keys_only: true, ..Range::prefix(prefix) });
     while let Some(records) = pages.next().await? {

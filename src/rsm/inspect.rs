@@ -36,7 +36,7 @@ pub(crate) struct Summary {
 /// Returns the sorted names of the machines that begin with a prefix. It lists all keys with that prefix.
 pub(crate) async fn names(client: &Client, prefix: &str) -> Result<Vec<String>, ClerkError> {
     let mut names = Vec::new();
-    let mut pages = client.pages(Range { keys_only: true, ..Range::prefix(prefix) });
+    let mut pages = client.non_atomic().pages(Range { keys_only: true, ..Range::prefix(prefix) });
     while let Some(records) = pages.next().await? {
         names.extend(records.iter().filter_map(|record| Keys::name_in_head(&record.key)).map(str::to_owned));
     }

@@ -134,7 +134,7 @@ impl Store {
         if marks.manifest_revision == 0 {
             return Ok(Some(snapshot));
         }
-        let mut pages = self.client.pages(self.keys.chunks(segment));
+        let mut pages = self.client.non_atomic().pages(self.keys.chunks(segment));
         while let Some(chunks) = pages.next().await? {
             chunks.iter().for_each(|chunk| snapshot.extend_from_slice(&chunk.value));
         }

@@ -274,7 +274,7 @@ impl Cluster {
         options.seed = Some(seed);
         options.attempt_timeout = Duration::from_millis(400);
         adjust(&mut options);
-        let client = Client::local(options).await?;
+        let client = Client::local(options).await?.unfenced();
         client.simulate(self.clocks().of(host), seed);
         Ok(client)
     }

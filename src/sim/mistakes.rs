@@ -135,8 +135,8 @@ impl Run {
                     .await
                     .map(drop),
                 4 | 5 => client.delete(key()).await.map(drop),
-                6 => client.delete_prefix(PREFIX).await.map(drop),
-                _ => client.atomic().delete_prefix(PREFIX).await.map(drop),
+                6 => client.non_atomic().delete_prefix(PREFIX).await.map(drop),
+                _ => client.delete_prefix(PREFIX).await.map(drop),
             };
             self.count(outcome.is_ok());
         }

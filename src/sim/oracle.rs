@@ -115,6 +115,11 @@ impl Oracle {
         self.shards.get(&shard).map_or(0, |known| known.model.model.revision)
     }
 
+    /// Returns the feature level whose rules a shard follows.
+    pub(super) fn level(&self, shard: ShardId) -> crate::logic::features::Level {
+        self.shards.get(&shard).map_or(0, |known| known.model.level)
+    }
+
     /// Returns the last revision whose commit time satisfies `is_early`.
     pub(super) fn revision_when(&self, shard: ShardId, is_early: impl Fn(Instant) -> bool) -> Revision {
         let last =

@@ -319,7 +319,13 @@ impl World {
 /// Waits until the names have no keys, and returns what the singletons have written.
 async fn plans_after_cleanup(client: &Client) -> Vec<u8> {
     for name in NAMES.into_iter().chain([DATABASE]) {
-        while !client.pages(Range::prefix(name)).all().await.is_ok_and(|keys| keys.is_empty()) {
+        while !client
+            .including_locks()
+            .pages(Range::prefix(name))
+            .all()
+            .await
+            .is_ok_and(|keys| keys.is_empty())
+        {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -5,6 +5,7 @@
 //! | `txn/` | any conditions and operations, also ranges, and operations that fail | the history |
 //! | `account/` | transfers, also without a session, and listings of one moment | the history; their sum is 0 |
 //! | `lease/` | keys that expire, and fenced writes while their lock expires | the [ledger](super::ledger) |
+//! | `lease/{job}` | a lock: writes that name no fence, and deletions of its folder | its tokens never decrease |
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,6 +22,7 @@ use super::watch::Watch;
 use super::workload::{Call, DEADLINE, EXPIRING, WorkloadOptions, call};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::features::LOCK_KEYS;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{
     Changes, Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Relation, Reply, Select, Target,
@@ -36,6 +38,9 @@ const COUNT: u8 = 6;
 const LOCK: &str = "lease/{lock}";
 /// Each holder of the lock writes its fencing token to these keys.
 const TOKENS: &str = "lease/token";
+/// A lock of the client library, whose folder has no other keys, and the keys to which its holders write their tokens.
+const JOB: &str = "lease/{job}";
+const JOB_TOKENS: &str = "lease/result";
 const LOCK_TTL_MS: u64 = 500;
 
 /// See the module documentation.
@@ -75,6 +80,7 @@ impl Transactor {
                 0..3 => self.list().await,
                 3..6 => self.use_expiring().await,
                 6..18 => self.burst(ACCOUNTS).await,
+                18 if self.options.leases => self.run_job().await,
                 _ => self.burst(KEYS).await,
             }
         }
@@ -239,28 +245,14 @@ impl Transactor {
     async fn list(&mut self) {
         let range = Range::prefix(ACCOUNTS);
         let txn = |op| Command::Txn(Txn { then: vec![op], ..Txn::default() });
+        let pages = self.client.pages(Range { max_keys: self.random.u32(0..3) * 2, ..range.clone() });
         let (begun, before) = self.watch.event();
-        let reply =
-            self.client.write(txn(Op::Moment { start: range.start.clone(), end: range.end.clone() })).await;
+        // The state may have been compacted.
+        let Ok(records) = pages.all().await else { return };
         let (ended, after) = self.watch.event();
-        let Ok(Reply { result: OpResult::Txn { results, .. }, .. }) = reply else { return };
-        let [OpResult::Moment(revisions)] = &results[..] else {
-            return self.watch.violation(RULE, format!("a request for a moment returns {results:?}"));
-        };
-        let mut records = Vec::new();
-        for (shard, at) in revisions {
-            let select = Op::Select(Box::new(Select { at: *at, ..range.clone().into() }));
-            match self.client.with_shard(*shard).read(select).await {
-                Ok(Reply { result: OpResult::Selected { records: found, .. }, .. }) => records.extend(found),
-                // The revision may have been compacted.
-                _ => return,
-            }
-        }
         if records.iter().map(number).sum::<Option<i64>>() != Some(0) {
-            self.watch
-                .violation(RULE, format!("the sum of the accounts at {revisions:?} is not 0: {records:?}"));
+            self.watch.violation(RULE, format!("the sum of the listed accounts is not 0: {records:?}"));
         }
-        records.sort_by(|one, other| one.key.cmp(&other.key));
         let results = vec![OpResult::Records { records, next: Bytes::new() }];
         let reply = Ok(Reply { revision: 0, result: OpResult::Txn { succeeded: true, results } });
         let client = self.number;
@@ -278,6 +270,36 @@ impl Transactor {
             let _ = self.call(&self.client, command).await;
             then = keys.clone().map(|key| Op::Incr { key, by: 1 }).to_vec();
         }
+    }
+
+    /// Writes as a process under a lock does, and goes on after the lock has passed to the next holder.
+    async fn run_job(&mut self) {
+        let lock = self.client.lock(JOB).with_ttl(Duration::from_millis(2 * LOCK_TTL_MS));
+        let Ok(Some(guard)) = lock.try_acquire().await else { return };
+        let Ok(outer) = self.client.outer_lock(&guard).await else { return };
+        let process = self.client.clone().under(vec![outer]);
+        let (key, token) = (self.key(JOB_TOKENS), guard.token().to_string());
+        let _ = process.put(key.clone(), token.clone()).await;
+
+        let shard = self.sharding.shard_of(JOB.as_bytes());
+        if self.watch.oracle(|oracle| oracle.level(shard)) >= LOCK_KEYS
+            && let Ok(count @ 1..) = self.client.delete_prefix(format!("{JOB}/")).await
+        {
+            self.watch.violation(
+                "fencing",
+                format!("the deletion of a folder has removed {count} keys of its lock"),
+            );
+        }
+
+        let _ = guard.release().await;
+        if let Ok(Some(next)) = lock.try_acquire().await {
+            let _ = self.client.fenced(next.fence()).put(key.clone(), next.token().to_string()).await;
+            let _ = next.release().await;
+        }
+        // Both branches write, so that the fence must hold in each.
+        let put = vec![Op::put(key.clone(), token)];
+        let compare = vec![Compare::version(key, self.random.u64(0..2))];
+        let _ = process.txn(Txn { compare, then: put.clone(), or_else: put }).await;
     }
 
     /// Takes the lock, and writes under its fence at the time at which its lease expires or is revoked.
@@ -335,9 +357,11 @@ fn number(record: &Record) -> Option<i64> {
 
 /// Checks that no holder of the lock has written after a later one.
 pub(super) fn check_fence(watch: &Watch, sharding: Sharding) -> Result<(), Broken> {
-    let request = Changes { previous: true, ..Changes::of(&Range::prefix(TOKENS), 0) };
-    let mut events =
-        sharding.all().flat_map(|shard| watch.oracle(|it| it.changes(shard, &request, u64::MAX)));
+    let events_of = |prefix| {
+        let request = Changes { previous: true, ..Changes::of(&Range::prefix(prefix), 0) };
+        sharding.all().flat_map(move |shard| watch.oracle(|it| it.changes(shard, &request, u64::MAX)))
+    };
+    let mut events = [TOKENS, JOB_TOKENS].into_iter().flat_map(events_of);
     let late = events.find(|event| event.previous.as_ref().and_then(number) > number(&event.record));
     let Some(event) = late else { return Ok(()) };
     Err(("fencing", format!("an earlier holder of the lock has written after a later one: {event:?}")))

@@ -47,6 +47,7 @@ impl Watcher {
         let client = if random.u8(0..3) == 0 { client.with_consistency(Consistency::Stale) } else { client };
         let mut range = Range::prefix(["", "", "{h}", "key1", "lo"][random.usize(0..5)]);
         range.max_bytes = [0, 0, 1, 300][random.usize(0..4)];
+        let client = client.including_locks();
         let request = Changes { previous: random.bool(), ..Changes::of(&range, 0) };
         let options = WatchOptions::from(range);
         let options = if request.previous { options.previous() } else { options };

@@ -129,16 +129,16 @@ fn the_archive_shows_what_the_history_has_shown_and_needs_no_cluster() {
     ];
     let shown = selections.each_ref().map(|selection| root.run(&format!("quorate history {selection}")));
     compact(&root);
-    let lost = root.outputs("quorate history app/2 --since 1h --verbose").1;
-    let (advised, said) = root.outputs(&suggested(&lost, "quorate history"));
+    let lost = root.answer("quorate history app/2 --since 1h --verbose").1;
+    let (advised, said) = root.answer(&suggested(&lost, "quorate history"));
     assert_eq!(advised, shown[1]);
     assert!(said.starts_with("the archive ends at") && said.lines().count() == 1, "{said}");
-    let hint = alice.outputs("quorate history app/2 --since 1h").1;
+    let hint = alice.answer("quorate history app/2 --since 1h").1;
     assert!(hint.contains("--backup"), "{hint}");
     drop(cluster);
 
     for (selection, shown) in selections.iter().zip(&shown) {
-        let (found, said) = root.outputs(&format!("quorate history {selection} --backup saved/"));
+        let (found, said) = root.answer(&format!("quorate history {selection} --backup saved/"));
         assert!(!shown.is_empty() && found == *shown, "{selection}:\n{found}\n{shown}");
         let has_end = selection.contains("--until") || selection.contains("--revision");
         assert_eq!(
@@ -184,7 +184,7 @@ fn only_the_files_of_a_selection_are_read_and_a_bad_one_is_named() {
     };
     assert_eq!(keys(""), ("a b c".to_owned(), Value::Null));
     assert_eq!(keys("--since 1h").1["cause"], "start");
-    assert!(shell.outputs("quorate history --since 1h --backup saved/").1.contains("the archive begins at"));
+    assert!(shell.answer("quorate history --since 1h --backup saved/").1.contains("the archive begins at"));
 
     // A command that opens a file of a newer format fails.
     let good = fs::read(&bad).expect("it is read");
@@ -209,7 +209,7 @@ fn only_the_files_of_a_selection_are_read_and_a_bad_one_is_named() {
 
     let last = files(&shell).pop().expect("a file");
     fs::write(&last, "").expect("it is emptied");
-    let said = shell.outputs(&format!("quorate history --since {later} --backup saved/")).1;
+    let said = shell.answer(&format!("quorate history --since {later} --backup saved/")).1;
     assert!(said.contains("changes may be missing") && said.contains("is damaged"), "{said}");
 }
 
@@ -294,9 +294,9 @@ fn a_key_that_may_have_changed_in_a_gap_stays_as_it_is() {
     check("lost", "the archive has lost the changes between");
     let changes = shell.json("quorate history --backup saved/");
     assert!(changes.iter().all(|change| change["incomplete"][0]["cause"] == "lost"), "{changes:?}");
-    assert_eq!(shell.outputs(&format!("quorate history --until {until} --backup saved/")).1, "");
+    assert_eq!(shell.answer(&format!("quorate history --until {until} --backup saved/")).1, "");
 
-    let warning = shell.outputs(&format!("{open_ended} --until {until} --yes")).1;
+    let warning = shell.answer(&format!("{open_ended} --until {until} --yes")).1;
     assert_eq!(contents(&shell), "a=old b=bad");
     shell.run(&format!("{} --yes", suggested(&warning, "quorate restore")));
     assert_eq!(contents(&shell), "a=old b=bad c=old d=old");
@@ -334,7 +334,7 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
         shell.run("quorate put app/b later; quorate put app/c later; quorate del app/c");
         shell.run("quorate undo app/e --backup saved/ --yes");
         if shards == 2 {
-            shell.run(&undo);
+            shell.answer(&undo);
             assert_eq!(contents(&shell), "a=old b=later d=old e=old");
             continue;
         }
@@ -345,7 +345,7 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
         compact(&shell);
         assert_eq!(shell.report(&undo)["unproven"], 2);
         assert_eq!(contents(&shell), "a=old b=later e=old");
-        let (shown, said) = shell.outputs(&format!("quorate history --since {since} --backup saved/"));
+        let (shown, said) = shell.answer(&format!("quorate history --since {since} --backup saved/"));
         assert_eq!(shown.lines().count(), 6);
         let rest = shell.run(&format!("quorate history {}", suggested(&said, "--backup")));
         assert_eq!(rest.lines().count(), 9);

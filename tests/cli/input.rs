@@ -166,24 +166,21 @@ fn values_and_revisions_guard_writes_across_shards() {
         "then": [{"delete": {"key": "ann"}}, {"delete": {"key": "bob"}}, {"delete": {"key": "cid"}}]}}"#;
     succeeds(batch(&cluster, &[], txn));
     assert_eq!(succeeds(cluster.run(&["ls"])), "");
-    says(batch(&cluster, &[], txn), 0, "use `check` lines");
+    says(batch(&cluster, &[], txn), 1, "the condition on \"ann\" does not hold");
 }
 
 #[test]
-fn commands_warn_of_what_a_script_would_not_expect() {
+fn commands_refuse_what_a_script_would_not_expect() {
     let cluster = Cluster::start(1, SMALL);
     let mixed = b"put password 'tulip'\nput name O'Brien\n";
     says(batch(&cluster, &["--syntax", "shell"], mixed), 2, "line 2");
-    says(batch(&cluster, &[], mixed), 2, "line 2: a quote is not closed");
+    says(batch(&cluster, &[], mixed), 2, "line 2: the quote ' within a word");
+    says(batch(&cluster, &[], b"put a 'b\n"), 2, "line 1: a quote is not closed");
     says(batch(&cluster, &[], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
     assert_eq!(succeeds(cluster.run(&["ls"])), "");
     succeeds(batch(&cluster, &[], b"put password 'tulip'\nput name \"O'Brien\"\n"));
     assert_eq!(succeeds(cluster.run(&["range"])), "name\tO'Brien\npassword\ttulip\n");
-    says(cluster.run(&["put", "k", "-"]), 0, "use --stdin");
-    // A lock of etcd is such a key.
-    let lease = succeeds(cluster.run(&["lease", "grant", "1h"]));
-    succeeds(cluster.run(&["put", "door/694d7f", "", "--lease", lease.trim()]));
-    says(cluster.run(&["lock", "door", "--status"]), 0, "a client of etcd holds");
+    says(cluster.run(&["put", "k", "-"]), 2, "use --stdin");
 }
 
 /// Starts a cluster with TLS.

@@ -51,7 +51,8 @@ fn lock_runs_a_command() {
     the_command_gets_its_fence_and_the_endpoints(&cluster);
     the_exit_code_is_that_of_the_command(&cluster);
     waiting_for_a_held_lock_is_optional(&cluster);
-    a_deletion_by_the_command_spares_its_locks(&cluster);
+    a_deletion_spares_locks(&cluster);
+    the_processes_of_the_command_write_with_its_fences(&cluster);
     a_broken_lock_is_not_taken_for_an_outage(&cluster);
     a_stopped_holder_loses_the_lock_and_terminates_its_command(&cluster);
     the_command_ends_with_a_killed_holder(&cluster);
@@ -234,25 +235,50 @@ fn the_exit_code_is_that_of_the_command(cluster: &Cluster) {
     assert_eq!(locked(cluster, "codes", &["--wait", "0s"], "true").0, Some(0));
 }
 
-fn a_deletion_by_the_command_spares_its_locks(cluster: &Cluster) {
+fn a_deletion_spares_locks(cluster: &Cluster) {
     let binary = env!("CARGO_BIN_EXE_quorate");
     let script = r#""$0" put catalog/item old && "$0" del --prefix catalog/ &&
-        echo 'del --prefix catalog/' | "$0" batch && "$0" range --prefix catalog/ --count"#;
+        echo 'del --prefix catalog/' | "$0" batch && "$0" range --prefix catalog/ --count &&
+        "$0" range --prefix catalog/ --count --locks"#;
     let inner = [binary, "lock", "catalog/part", "--limit", "2", "--", "sh", "-c", script, binary];
     let (code, stdout, stderr) = cluster.run(&[&["lock", "catalog", "--"][..], &inner].concat());
-    assert_eq!((code, &*stdout), (Some(0), "version 1\ndeleted 1 key\ndeleted 0 keys\n2\n"), "{stderr}");
+    assert_eq!((code, &*stdout), (Some(0), "version 1\ndeleted 1 key\ndeleted 0 keys\n0\n2\n"), "{stderr}");
 
-    // A process left behind by a former holder does not count as a holder.
-    let (_, fence, _) = locked(cluster, "catalog", &[], r#"printf %s "$QUORATE_FENCE""#);
     let (mut holder, _) = start_locked(cluster, "catalog", &[], "echo begun; exec sleep 600");
-    let mut deletion = quorate(cluster, &["del", "--prefix", "catalog/"]);
-    assert_eq!(common::run(deletion.env("QUORATE_FENCE", fence)).1, "deleted 1 key\n");
+    assert_eq!(cluster.run(&["del", "--prefix", "catalog/"]).1, "deleted 0 keys\n");
+    assert_eq!(cluster.run(&["ls", "catalog/"]).1, "");
+    assert_eq!(cluster.run(&["del", "--prefix", "catalog//"]).1, "deleted 1 key\n");
     assert_eq!(holder.wait().expect("it ends").code(), Some(3));
+}
+
+fn the_processes_of_the_command_write_with_its_fences(cluster: &Cluster) {
+    let binary = env!("CARGO_BIN_EXE_quorate");
+    let other = Cluster::start(1, "");
+    // As a daemon has them after its script has ended: the inner lock is held, but the outer one is not.
+    let (_, exports, _) = locked(cluster, "outer", &[], "export -p | grep QUORATE_");
+    let run = |script: &str| {
+        let script = format!("{exports}\nexec \"$0\" lock inner -- sh -c '{script}' \"$0\"");
+        common::run(Command::new("sh").args(["-c", &script, binary]))
+    };
+    let refusal = "quorate: the lock \"outer\" is no longer held under this fence; nothing was changed. To write \
+                   without the lock, unset QUORATE_FENCE\n";
+    let by_name = cluster.addresses[0].replace("127.0.0.1", "localhost");
+    for script in
+        ["$0 put late 1", "echo incr late | $0 batch", &format!("$0 put late 1 --endpoints {by_name}")]
+    {
+        assert_eq!(run(script), (Some(1), String::new(), refusal.to_owned()), "{script}");
+    }
+    assert_eq!(run("$0 range --prefix late --count").1, "0\n");
+    assert_eq!(
+        run(&format!("$0 put late 1 --endpoints {} --timeout 60s", other.addresses[0])).1,
+        "version 1\n"
+    );
+    assert_eq!(run("unset QUORATE_FENCE; $0 put late 1").1, "version 1\n");
 }
 
 fn a_broken_lock_is_not_taken_for_an_outage(cluster: &Cluster) {
     let binary = env!("CARGO_BIN_EXE_quorate");
-    let script = format!("env -u QUORATE_FENCE {binary} del --prefix broken/; exec sleep 600");
+    let script = format!("env -u QUORATE_FENCE {binary} del --prefix broken//; exec sleep 600");
     let (code, _, stderr) = locked(cluster, "broken", &[], &script);
     assert!(code == Some(3) && stderr.contains("was lost") && !stderr.contains("warning"), "{stderr}");
 }
@@ -363,12 +389,12 @@ fn a_stopped_holder_loses_the_lock_and_terminates_its_command(cluster: &Cluster)
     let attempts_path = attempts.path().display();
     // The command ignores SIGTERM and keeps writing.
     let script = format!(
-        "trap '' TERM; echo begun; while :; do {binary} put stopped old --fence $QUORATE_FENCE || echo refused >&2; \
+        "trap '' TERM; echo begun; while :; do {binary} put stopped old || echo refused >&2; \
          echo >> {attempts_path}; sleep 0.1; done"
     );
     let (mut holder, _) = start_locked(cluster, "stopped", &["--ttl", "500ms", "--grace", "1s"], &script);
     assert!(signal(holder.id(), libc::SIGSTOP));
-    let put = format!("{binary} put stopped new --fence $QUORATE_FENCE");
+    let put = format!("{binary} put stopped new");
     assert_eq!(locked(cluster, "stopped", &[], &put).0, Some(0), "the lock is free after its time to live");
     // The old command is still running, but its writes are rejected.
     let count = || attempts.as_file().metadata().expect("it exists").len();

@@ -112,11 +112,44 @@ fn the_next_holder_finds_no_process_of_one_that_got_a_signal() {
 }
 
 #[test]
-fn only_a_command_that_finishes_may_leave_processes_behind() {
+fn no_process_outlives_a_holder_that_is_killed() {
+    let cluster = Cluster::start(1, "");
+    let script = r#"
+        sh -c 'trap "echo cleaned up; exit" TERM; echo $$; while :; do sleep 0.1; done' &
+        setsid sh -c 'trap "" TERM; echo $$; exec sleep 120' &
+        "$0" lock inner -- sh -c 'trap "" TERM; echo $$; exec sleep 120' &
+        echo $$
+        wait
+    "#;
+    let mut command = quorate(&cluster, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", script]);
+    command.arg(binary());
+    let mut holder = Holder::of(command, 4);
+    holder.signal(libc::SIGKILL);
+    // Process 1 may never reap them.
+    block_until("their end", || {
+        holder.survivors().into_iter().all(|it| state(it).is_none_or(|it| it == 'Z'))
+    });
+    assert!(holder.lines.any(|line| line.expect("text") == "cleaned up"));
+}
+
+#[test]
+fn a_lock_is_held_until_the_background_work_of_its_command_ends() {
+    let cluster = Cluster::start(1, "");
+    for (is_cancelled, code) in [(false, 0), (true, 143)] {
+        let mut holder = Holder::start(&cluster, &["--ttl", "60s"], "sleep 120 & echo $!; echo $$", 2);
+        block_until("the end of the command", || state(holder.processes[1]).is_none());
+        assert_eq!(cluster.run(&["lock", "job", "--wait", "1s", "--", "true"]).0, Some(1));
+        assert!(signal(if is_cancelled { holder.child.id() } else { holder.processes[0] }, libc::SIGTERM));
+        assert_eq!((holder.exit_code(), holder.survivors()), (Some(code), vec![]));
+    }
+}
+
+#[test]
+fn only_a_command_that_finishes_may_leave_daemons_behind() {
     let cluster = Cluster::start(1, "");
     let options = ["--ttl", "60s", "--grace", "200ms"];
     for (end, code, survivors) in [("exit 0", 0, 1), ("kill -9 $$", 137, 0)] {
-        let mut holder = Holder::start(&cluster, &options, &format!("sleep 120 & echo $!; {end}"), 1);
+        let mut holder = Holder::start(&cluster, &options, &format!("setsid sleep 120 & echo $!; {end}"), 1);
         assert_eq!((holder.exit_code(), holder.survivors().len()), (Some(code), survivors), "{end}");
     }
 

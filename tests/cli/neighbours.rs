@@ -159,8 +159,9 @@ async fn leases_without_a_known_client_make_the_list_of_an_owner_incomplete() {
     for verb in ["list", "revoke"] {
         let line = format!("lease {verb} --owner 127.0.0.1");
         let (code, _, stderr) = execute(&cluster, "", &line, "");
-        assert!(code == Some(0) && stderr.contains("leaves out 1 lease without a known client"), "{stderr}");
-        assert_eq!(json(&cluster, "", &line)["leases_without_client"], 1);
+        assert!(code == Some(6) && stderr.contains("leaves out 1 lease without a known client"), "{stderr}");
+        let (code, stdout, _) = execute(&cluster, "", &format!("{line} --json"), "");
+        assert!(code == Some(6) && stdout.contains(r#""leases_without_client":1"#), "{stdout}");
     }
 }
 

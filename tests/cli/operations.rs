@@ -243,14 +243,16 @@ async fn pages_show_each_shard_at_one_revision() {
 }
 
 #[tokio::test]
-async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
+async fn non_atomic_pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
     let cluster = start(1).await.0;
     for (consistency, compacts) in [(Consistency::Linearizable, true), (Consistency::Stale, false)] {
         let client = cluster.client().await.with_deadline(Duration::from_secs(60));
         let keys = numbered("k", 9);
         put_all(&client, &keys).await;
         let range = Range { max_keys: 3, ..Range::prefix("k") };
-        let mut pages = client.with_consistency(consistency).pages(range.clone());
+        let mut pages = client.non_atomic().with_consistency(consistency).pages(range.clone());
+        let mut atomic = client.pages(range.clone());
+        next_page(&mut atomic).await.expect("a first page");
         let mut listed = next_page(&mut pages).await.expect("a first page");
         let mut selection = client.select(range.into());
         if compacts {
@@ -261,6 +263,7 @@ async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
             let now = client.get("k08").await.expect("the key is read").expect("it exists").modified;
             assert_eq!(client.compact(now).await, Ok(true));
             assert!(matches!(selection.next().await, Err(Error::Compacted { .. })));
+            assert!(matches!(atomic.next().await, Err(Error::Compacted { .. })));
         }
         listed.extend(remaining(&mut pages).await);
         assert_eq!((keys_of(&listed), &listed[8].value[..]), (keys, &b"new"[..]));
@@ -269,13 +272,17 @@ async fn pages_continue_with_the_current_keys_if_they_cannot_read_the_past() {
 }
 
 #[tokio::test]
-async fn a_listing_shows_one_revision_or_warns() {
+async fn a_listing_shows_one_revision_or_fails() {
     let (cluster, client) = start(1).await;
     // The first page is larger than a pipe, and ends before the reserved keys.
     client.put("A", vec![b'x'; 500_000]).await.expect("the put succeeds");
-    for (compacts, expected) in [(false, "z\told\n"), (true, "z\tnew\n")] {
+    for (compacts, option, code, expected) in [
+        (false, "--locks", 0, "z\told\n"),
+        (true, "--locks", 6, "xx\n"),
+        (true, "--no-atomic", 0, "z\tnew\n"),
+    ] {
         client.put("z", "old").await.expect("the put succeeds");
-        let mut range = quorate(&cluster.addresses, &["range", "--timeout", "60s"]);
+        let mut range = quorate(&cluster.addresses, &["range", option, "--timeout", "60s"]);
         let mut range = range.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
         range.stdout.as_mut().expect("piped").read_exact(&mut [0]).expect("it prints the first page");
         let now = client.write(Command::Do(Op::put("z", "new"))).await.expect("the put succeeds").revision;
@@ -283,8 +290,11 @@ async fn a_listing_shows_one_revision_or_warns() {
             assert_eq!(client.compact(now).await, Ok(true));
         }
         let output = range.wait_with_output().expect("it ends");
-        assert!(output.status.success() && output.stdout.ends_with(expected.as_bytes()), "{expected}");
-        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("was compacted"), compacts);
+        assert!(
+            output.status.code() == Some(code) && output.stdout.ends_with(expected.as_bytes()),
+            "{expected}"
+        );
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("was compacted"), code == 6);
     }
 }
 
@@ -318,6 +328,6 @@ async fn a_lost_fence_stops_the_operations_on_ranges_lifetimes_and_nested_transa
     ] {
         assert!(matches!(error, Some(Error::LockLost { .. })), "{error:?}");
     }
-    assert!(matches!(fenced.txn(otherwise(&write)).await, Err(Error::Invalid(_))));
+    assert!(matches!(fenced.txn(otherwise(&write)).await, Err(Error::LockLost { .. })));
     assert_eq!(client.range(Range::default()).await, Ok(before));
 }

@@ -38,6 +38,8 @@ async fn client_of(shell: &Shell) -> Client {
 }
 
 pub(crate) trait ShellExt {
+    /// Runs a line, which must exit with 6 if it warns that its answer may lack a part, and otherwise with 0.
+    fn answer(&self, line: &str) -> (String, String);
     fn json(&self, line: &str) -> Vec<Value>;
     /// Returns the last object of a plan.
     fn report(&self, line: &str) -> Value {
@@ -48,8 +50,19 @@ pub(crate) trait ShellExt {
 }
 
 impl ShellExt for Shell {
+    #[track_caller]
+    fn answer(&self, line: &str) -> (String, String) {
+        let (code, stdout, stderr) = self.attempt(line);
+        let doubts =
+            ["changes may be missing", "may be incomplete", "only a part of", "later changes are missing"];
+        let is_incomplete = doubts.iter().any(|doubt| stderr.contains(doubt));
+        assert_eq!(code, Some(if is_incomplete { 6 } else { 0 }), "{line}\n{stdout}{stderr}");
+        (stdout, stderr)
+    }
+
     fn json(&self, line: &str) -> Vec<Value> {
-        self.run(&format!("{line} --json"))
+        self.answer(&format!("{line} --json"))
+            .0
             .lines()
             .map(|line| serde_json::from_str(line).expect("JSON"))
             .collect()
@@ -335,7 +348,7 @@ fn bad_input_names_its_remedy_and_changes_nothing() {
         "TZ=CET-1CEST,M3.5.0,M10.5.0/3 quorate undo --prefix app/ --yes --since '2026-10-25 02:30'";
     shell.fails(in_summer_time, 2, "needs a zone");
     assert_eq!(shell.run("quorate range --count"), "0\n");
-    assert!(shell.run("quorate history --since 1h 2>&1").contains("warning: earlier changes may be missing"));
+    assert!(shell.answer("quorate history --since 1h").1.contains("warning: earlier changes may be missing"));
 }
 
 #[test]
@@ -383,7 +396,7 @@ fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
         assert_eq!(shell.run("head -n 1 keys.backup"), format!("quorate backup {format}\n"));
         let checked: Value =
             serde_json::from_str(&shell.run(r#""$QUORATE" check keys.backup --json"#)).expect("JSON");
-        let saved = shell.json("quorate range --backup keys.backup");
+        let saved = shell.json("quorate range --locks --backup keys.backup");
         assert_eq!((&checked["keys"], &checked["time"]), (&json!(saved.len()), &Value::Null));
         let (plan, said) = shell
             .outputs("quorate del --prefix '' --all; quorate restore keys.backup --prefix '' --all --yes");
@@ -424,7 +437,7 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
     let since = times.min_by_key(|change| change["unix_ms"].as_u64()).expect("a deletion")["time"].clone();
     shell.run(&format!("quorate compact {} --shard 3", &all[2][2..]));
 
-    let warning = shell.outputs("quorate history --prefix app/").1;
+    let warning = shell.answer("quorate history --prefix app/").1;
     assert!(
         warning.contains("history of s3 reaches") && warning.contains("restore FILE --prefix app/"),
         "{warning}"
@@ -435,7 +448,7 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
     assert_eq!(shell.outputs(&format!("quorate history {key}; quorate undo {key} --dry-run")).1, "");
     assert_eq!(deletions(changes), all[..2]);
 
-    assert!(!shell.outputs("quorate history").1.contains("restore"));
+    assert!(!shell.answer("quorate history").1.contains("restore"));
     shell.fails(
         &format!("quorate undo {} --yes", lost["key"]),
         1,
@@ -456,7 +469,7 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
         "{asked}"
     );
     assert_eq!(shell.report(&format!("{undo} --dry-run"))["incomplete"][0]["shard"], 3);
-    assert!(shell.run(&format!("{undo} --yes")).ends_with("because the history of s3 is too short\n"));
+    assert!(shell.answer(&format!("{undo} --yes")).0.ends_with("because the history of s3 is too short\n"));
     shell.run("quorate restore file --prefix app/ --yes");
     assert_eq!(shell.run("quorate range --count"), "12\n");
     assert_eq!(
@@ -482,7 +495,9 @@ fn an_undo_of_one_shards_part_of_a_deletion_names_the_others() {
     let asked = ann.on_terminal(&part, "n\n");
     let warning = format!("deleted {others} more keys in 2 other shards");
     assert!(asked.split_once("[y/N]").is_some_and(|(before, _)| before.contains(&warning)), "{asked}");
-    assert!(ann.run(&format!("{part} --yes")).ends_with(&format!("{others} deleted keys in other shards\n")));
+    assert!(
+        ann.answer(&format!("{part} --yes")).0.ends_with(&format!("{others} deleted keys in other shards\n"))
+    );
     let parts = &ann.report(&format!("{part} --yes"))["other_parts"];
     assert_eq!((&parts["keys"], &parts["shards"]), (&json!(others), &json!([2, 3])));
     let whole = parts["command"].as_str().expect("text");
@@ -635,11 +650,12 @@ fn neither_undo_nor_restore_lets_a_daily_job_run_again() {
     let undo = "quorate undo --prefix app/ --since 1h --yes";
     let (plan, said) = shell.outputs(&format!("{job}; {undo}"));
     assert!(plan.contains("left out: 2 keys of jobs with --once-per") && said.is_empty(), "{plan}{said}");
-    assert_eq!(shell.run("quorate range --keys-only"), "app/job/once\n");
+    assert_eq!(shell.run("quorate range --locks --keys-only"), "app/job/once\n");
     shell.run(&format!(
-        "quorate del --prefix app/; {undo}; quorate restore file --prefix app/ --overwrite --yes"
+        "quorate del --prefix app/; quorate del app/job/once; {undo}; \
+         quorate restore file --prefix app/ --overwrite --yes"
     ));
-    assert_eq!(shell.run("quorate range --keys-only"), "app/job/once\napp/once\napp/once/tried\n");
+    assert_eq!(shell.run("quorate range --locks --keys-only"), "app/job/once\napp/once\napp/once/tried\n");
     assert_eq!(shell.run(&format!("{job}; cat runs")), "ran\n");
     // After two mistakes, too, the undo ends at the newest record of success.
     shell.run(&format!("quorate put app/job/once oops; quorate del app/job/once; {undo}"));

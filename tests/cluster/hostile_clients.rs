@@ -485,7 +485,14 @@ fn extreme_writes() -> Vec<(RequestBody, Check)> {
 fn extreme_reads() -> Vec<(RequestBody, Check)> {
     let range = |start: &'static str, end: &'static str, max| {
         let (start, end) = (start.into(), end.into());
-        read(Op::Range(Range { start, end, max_keys: max, max_bytes: max, keys_only: true }))
+        read(Op::Range(Range {
+            start,
+            end,
+            max_keys: max,
+            max_bytes: max,
+            keys_only: true,
+            ..Range::default()
+        }))
     };
     let nothing: Check = |r| reply(r) == Some(&OpResult::Records { records: vec![], next: Bytes::new() });
     let some: Check = |r| matches!(reply(r), Some(OpResult::Records { records, .. }) if !records.is_empty());

@@ -38,6 +38,16 @@ impl Adapter {
             "fenced" => {
                 client.fenced(self.lock.as_ref().ok_or("no lock")?.fence()).put(key, "written").await?;
             }
+            "plain" => {
+                // A Rust program runs under a lock if `quorate lock` has started it, and so has this variable.
+                let fence = self.lock.as_ref().ok_or("no lock")?.fence();
+                let fence = format!("{}:{}", str::from_utf8(&fence.place)?, fence.token);
+                let mut step = std::process::Command::new(std::env::current_exe()?);
+                let output = step.arg(key).env("QUORATE_FENCE", fence).output()?;
+                if !output.status.success() {
+                    return Err(String::from_utf8(output.stdout)?.trim().into());
+                }
+            }
             "announce" => self.keys.push(client.ephemeral(key, "here", self.ttl).await?),
             "watch" => drop(tokio::spawn(follow(client.watch(WatchOptions::prefix(key)).await?))),
             _ => panic!("there is no command {command}"),
@@ -67,6 +77,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let ttl = Duration::from_secs(var("TTL")?.parse()?);
     let has_default_ttl = var("TTL")? == var("DEFAULT_TTL")?;
     let client = Client::connect(options).await?;
+    if let Some(key) = std::env::args().nth(1) {
+        client.put(key, "written").await.inspect_err(|error| println!("{error}"))?;
+        return Ok(());
+    }
     let mut adapter = Adapter { client, ttl, has_default_ttl, lock: None, keys: Vec::new() };
     while let Some(line) =
         tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?.transpose()?

@@ -56,10 +56,17 @@ class LockAdapter(Adapter, Protocol):
         """Like `attempt`, with one call that the adapter never repeats."""
 
     def clear(self, name: str) -> None:
-        """Deletes the folder that contains the held lock."""
+        """Deletes the folder that contains a lock."""
 
     def lost(self, name: str) -> None:
         """Returns when the interface says that the lock is lost."""
+
+
+class FencingAdapter(LockAdapter, Protocol):
+    """An interface that knows under which lock its code runs."""
+
+    def plain(self, key: str) -> None:
+        """Puts a key under the held lock, without naming its fence."""
 
 
 class Refused(Exception):
@@ -127,14 +134,14 @@ class Python:
         self.ttl: dict[str, Any] = {} if HAS_DEFAULT_TTL else {"ttl": TTL}
 
     def incr(self, key: str) -> object:
-        return self.db.incr(key)
+        return self.db.unfenced().incr(key)
 
     def get(self, key: str) -> object:
         found = self.db.get(key)
         return found and found.text
 
     def lock(self, name: str) -> object:
-        self.held = self.db.lock(name, **self.ttl).acquire()
+        self.held = self.kept.enter_context(self.db.lock(name, **self.ttl))
         return self.held.token
 
     def attempt(self, name: str) -> None:
@@ -150,10 +157,13 @@ class Python:
 
     def fenced(self, key: str) -> None:
         # Unlike a write through `held`, this reaches the store even if the client knows that the lock is lost.
-        self.db.fenced(self.held.fence).put(key, "written")
+        self.db.unfenced().fenced(self.held.fence).put(key, "written")
+
+    def plain(self, key: str) -> None:
+        self.db.put(key, "written")
 
     def announce(self, key: str) -> None:
-        self.kept.enter_context(self.db.ephemeral(key, "here", **self.ttl))
+        self.kept.enter_context(self.db.unfenced().ephemeral(key, "here", **self.ttl))
 
     def watch(self, prefix: str) -> Iterator[str]:
         watch = self.kept.enter_context(self.db.watch(prefix=prefix))
@@ -161,10 +171,10 @@ class Python:
 
 
 class Commands:
-    def lines(self, *words: str) -> Iterator[str]:
+    def lines(self, *words: str, variables: dict[str, str] | None = None) -> Iterator[str]:
         command = [os.environ["QUORATE_BINARY"], f"--timeout={PATIENCE}s", *words]
         pipe = subprocess.PIPE
-        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=variables) as process:
             yield from map(str.strip, process.stdout or [])
             errors = process.communicate()[1]
         if process.returncode:
@@ -180,10 +190,11 @@ class Commands:
         return self.run("get", key)
 
     def lock(self, name: str) -> object:
-        script = 'echo "$QUORATE_FENCING_TOKEN $QUORATE_FENCE" && exec cat'
+        script = 'echo "$QUORATE_FENCING_TOKEN $QUORATE_FENCE" $(env | grep ^QUORATE_) && exec cat'
         ttl = [] if HAS_DEFAULT_TTL else [f"--ttl={TTL}s"]
         self.holder = self.lines("lock", name, *ttl, "--", "sh", "-c", script)
-        token, self.fence = next(self.holder).split()
+        token, self.fence, *variables = next(self.holder).split()
+        self.below_lock = dict(word.split("=", 1) for word in variables)
         return token
 
     def attempt(self, name: str) -> None:
@@ -192,8 +203,6 @@ class Commands:
     outwait = attempt
 
     def clear(self, name: str) -> None:
-        # As in the command of `quorate lock`.
-        os.environ["QUORATE_FENCE"] = self.fence
         self.run("del", "--prefix", folder_of(name))
 
     def lost(self, name: str) -> None:
@@ -207,6 +216,9 @@ class Commands:
 
     def fenced(self, key: str) -> None:
         self.run("put", key, "written", "--fence", self.fence)
+
+    def plain(self, key: str) -> None:
+        list(self.lines("put", key, "written", variables=self.below_lock))
 
     def announce(self, key: str) -> None:
         lease = self.run("lease", "grant", f"{TTL}s", "--for", key)
@@ -270,7 +282,7 @@ class Http:
             raise Refused(f"{response.status} {response.read().decode()}")
 
     def clear(self, name: str) -> None:
-        self.open(f"DELETE kv?prefix={folder_of(name)}", "", {"Quorate-Fence": self.held["fence"]}).read()
+        self.open(f"DELETE kv?prefix={folder_of(name)}", "", {}).read()
 
     def lost(self, name: str) -> None:
         refusal = self.held["refusals"].get()
@@ -401,7 +413,8 @@ class Etcd:
         return begun(values())
 
 
-WITH_LOCKS: dict[str, Callable[[], LockAdapter]] = {"python": Python, "commands": Commands, "http": Http}
+WITH_FENCING: dict[str, Callable[[], FencingAdapter]] = {"python": Python, "commands": Commands}
+WITH_LOCKS: dict[str, Callable[[], LockAdapter]] = {**WITH_FENCING, "http": Http}
 ADAPTERS: dict[str, Callable[[], Adapter]] = {**WITH_LOCKS, "etcd": Etcd}
 
 

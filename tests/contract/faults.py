@@ -95,12 +95,12 @@ def has_key(stage: Stage, client: Client) -> None:
 
 def queue_of(stage: Stage, client: Client) -> list[str]:
     """Returns the keys in the queue of the client's lock."""
-    found = stage.request("GET", f"kv?prefix={client.stored('lock')}/")
+    found = stage.request("GET", f"kv?prefix={client.stored('lock')}/{'' if client.interface == 'etcd' else '/'}")
     return [record["key"] for record in json.loads(found[0])["keys"]] if found else []
 
 
-def is_fenced_off(stage: Stage, client: Client) -> None:
-    is_refused("fenced", "late", LOCK_LOST, client)
+def is_fenced_off(stage: Stage, client: Client, method: str = "fenced") -> None:
+    is_refused(method, "late", LOCK_LOST, client)
     expect(stage.read(client.stored("late")), None, "the write of the old holder")
 
 
@@ -260,6 +260,7 @@ def slow_disks(stage: Stage) -> None:
 def pause(stage: Stage) -> None:
     clients = stage.start()
     stage.check(Guarantee.FENCED, clients, lambda client: client.call("fenced", "report"))
+    stage.check(Guarantee.IMPLIED, clients, lambda client: client.call("plain", "report"))
     stage.check(Guarantee.KEY_ENDS, clients, partial(has_key, stage))
     for_all(clients, lambda client: client.signal(signal.SIGSTOP))
     stage.publish()
@@ -268,6 +269,7 @@ def pause(stage: Stage) -> None:
     stage.publish()
     for_all(clients, lambda client: client.signal(signal.SIGCONT))
     stage.check(Guarantee.FENCED, clients, partial(is_fenced_off, stage))
+    stage.check(Guarantee.IMPLIED, clients, partial(is_fenced_off, stage, method="plain"))
     stage.check(Guarantee.KEY_RETURNS, clients, partial(has_key, stage))
     publish_for(stage, Guarantee.CATCHES_UP, clients)
 
@@ -287,7 +289,7 @@ def deleted_lock(stage: Stage) -> None:
     stage.check(Guarantee.LOSS_NOTICED, stage.spawn(), learns)
 
 
-def own_deletion(stage: Stage) -> None:
+def folder_deletion(stage: Stage) -> None:
     def spares(client: Client) -> None:
         client.call("lock", "lock")
         client.call("fenced", "report")
@@ -295,7 +297,14 @@ def own_deletion(stage: Stage) -> None:
         expect(stage.read(client.stored("report")), None, "the key in the folder")
         client.call("fenced", "report")
 
-    stage.check(Guarantee.OWN_DELETION, stage.spawn(), spares)
+    def spares_other(cleaner: Client) -> None:
+        cleaner.call("clear", "lock")
+        expect(stage.read(cleaner.stored("report")), None, "the key in the folder")
+        holders[cleaner.interface].call("fenced", "report")
+
+    holders = {client.interface: client for client in stage.spawn()}
+    stage.check(Guarantee.OWN_DELETION, [*holders.values()], spares)
+    stage.check(Guarantee.OTHER_DELETION, stage.spawn(), spares_other)
 
 
 def outage(stage: Stage) -> None:
@@ -407,6 +416,8 @@ CLUSTERS = {
     # With the usual timeout of tests, an election would take most of the time that a holder has for a renewal.
     "cuts": Cluster(1000, [lost_reply, cut_off, one_node, outage]),
     "slow": Cluster(ELECTION_TIMEOUT_MS, [lost_link, revoked_user, slow_disks]),
-    "losses": Cluster(ELECTION_TIMEOUT_MS, [full_disk, slow_links, deleted_lock, own_deletion, pause, restore, wipe]),
+    "losses": Cluster(
+        ELECTION_TIMEOUT_MS, [full_disk, slow_links, deleted_lock, folder_deletion, pause, restore, wipe]
+    ),
 }
 FAULTS = {fault.__name__: fault for cluster in CLUSTERS.values() for fault in cluster.faults}

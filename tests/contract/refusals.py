@@ -5,6 +5,7 @@ import re
 from launcher import Failure
 
 NOT_HELD = 'the lock "[^"]+" is no longer held under this fence'
+UNFENCED = re.escape("; to write without it, use unfenced()")
 BAD_TOKEN = (
     "refused by the other side: invalid token or password: its user may have been removed, or may belong to another "
     "cluster"
@@ -16,9 +17,9 @@ REPLACED = "the data of the cluster was replaced since the watch began"
 Refusal = dict[str, str]
 
 LOCK_LOST = {
-    "rust": NOT_HELD,
-    "python": f"LockLost: {NOT_HELD}; stop the work that it protects",
-    "commands": f"1 quorate: {NOT_HELD}; nothing was changed",
+    "rust": f"{NOT_HELD}{UNFENCED}",
+    "python": f"LockLost: {NOT_HELD}{UNFENCED}",
+    "commands": f"1 quorate: {NOT_HELD}; nothing was changed(. To write without the lock, unset QUORATE_FENCE)?",
     "http": f"409 {NOT_HELD}; nothing was changed",
     "etcd": "the condition is false",
 }

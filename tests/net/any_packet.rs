@@ -112,7 +112,7 @@ fn lease(rng: &mut Rng) -> LeaseId {
 
 fn range(rng: &mut Rng) -> Range {
     let (max_keys, max_bytes) = (number(rng) as u32, number(rng) as u32);
-    Range { start: blob(rng), end: blob(rng), max_keys, max_bytes, keys_only: rng.bool() }
+    Range { start: blob(rng), end: blob(rng), max_keys, max_bytes, keys_only: rng.bool(), ..Range::default() }
 }
 
 fn lifetime(rng: &mut Rng) -> Lifetime {

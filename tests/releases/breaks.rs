@@ -13,6 +13,17 @@ use serde_json::{Value, json};
 /// Words that a command no longer accepts.
 pub const REMOVED_WORDS: [(&str, &str); 1] = [("batch", "--syntax auto")];
 
+/// Follows the changelog's steps for a recorded command, so that it does what it did.
+pub fn upgrade_command(line: &mut String) {
+    for (old, new) in [
+        ("quorate range", "quorate range --locks"),
+        ("quorate watch", "quorate watch --locks"),
+        (" - --timeout 120s ", " --timeout 120s -- - "),
+    ] {
+        *line = line.replace(old, new);
+    }
+}
+
 /// Removes the fields that releases up to 0.8.0 have added to their output for older programs.
 pub fn remove_old_fields(line: &mut String) {
     let Ok(recorded) = serde_json::from_str::<Value>(line) else { return };
@@ -67,6 +78,35 @@ fn a_batch_that_is_not_quoted_as_in_a_shell_is_refused_until_it_is() {
     assert_eq!(output["results"][0], json!({"version": 1}));
     assert_eq!(output["results"][2]["record"]["value"], "O'Brien");
     assert_eq!(output["results"][3], json!({"deleted": true}));
+}
+
+#[test]
+fn text_that_would_be_stored_wrongly_is_refused_until_it_is_quoted() {
+    let cluster = Cluster::start(1, "");
+    let batch =
+        |line: &str| feed(&mut quorate(&cluster.addresses, &["batch", "--timeout", "60s"]), line.as_bytes());
+    for text in [r#"{"a":1}"#, "Issue #12", r"C:\temp\new"] {
+        assert_eq!(batch(&format!("put k {text}")).0, Some(2), "{text}");
+        assert_eq!(batch(&format!("put k '{text}'")).0, Some(0), "{text}");
+        assert_eq!(cluster.run(&["get", "k"]).1, text);
+    }
+    for text in ["-", concat!("@", env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")] {
+        let (code, _, errors) = cluster.run(&["put", "k", text]);
+        assert!(code == Some(2) && errors.contains("write -- before it"), "{code:?}: {errors}");
+        assert_eq!(common::run(&mut quorate(&cluster.addresses, &["put", "k", "--", text])).0, Some(0));
+        assert_eq!(cluster.run(&["get", "k"]).1, text);
+    }
+
+    let if_absent = |rest: &str| {
+        let txn =
+            r#""compare": [{"key": "k", "target": {"version": 0}}], "then": [{"delete": {"key": "k"}}]"#;
+        batch(&format!("put other 1\n{{\"txn\": {{{txn}{rest}}}}}")).0
+    };
+    assert_eq!((if_absent(""), cluster.run(&["get", "other"]).0), (Some(1), Some(1)));
+    assert_eq!(
+        (if_absent(r#", "else": [{"get": {"key": "k"}}]"#), cluster.run(&["get", "other"]).0),
+        (Some(0), Some(0))
+    );
 }
 
 #[test]

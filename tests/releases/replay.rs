@@ -19,7 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
-use crate::breaks::remove_old_fields;
+use crate::breaks::{remove_old_fields, upgrade_command};
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
@@ -173,6 +173,11 @@ pub fn load(release: &Path, name: &str) -> Recording {
     for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
         CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
         remove_old_fields(line);
+    }
+    for step in &mut recording.steps {
+        if let Action::Shell(line) = &mut step.action {
+            upgrade_command(line);
+        }
     }
     // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
     let etcd_calls = recording.steps.iter_mut().filter(|step| matches!(step.action, Action::Post { .. }));

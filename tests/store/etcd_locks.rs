@@ -212,3 +212,42 @@ fn a_call_leaves_the_queue_after_an_outage_that_is_longer_than_a_request_may_tak
         assert_eq!(rig.queue().await, [""; 0]);
     });
 }
+
+#[test]
+fn native_clients_and_those_of_etcd_wait_for_each_other() {
+    simulate(async || {
+        let rig = Rig::start().await;
+        let client = rig.cluster.client("native", |_| {}).await.expect("it starts");
+        let wait = || sleep(Duration::from_secs(2));
+        // A key with a lease in the folder is not an entry of the queue, unless it is named after that lease.
+        let worker = client.ephemeral("q/abc", "", Duration::from_secs(60)).await.expect("it is put");
+        for limit in [1, 2] {
+            let lock = client.lock("q").with_limit(limit);
+            lock.try_acquire()
+                .await
+                .expect("an answer")
+                .expect("it is free")
+                .release()
+                .await
+                .expect("it was held");
+        }
+        worker.delete().await.expect("it is deleted");
+
+        rig.enter(FIRST, "first").await.await.expect("it wins");
+        for limit in [1, 2] {
+            assert!(client.lock("q").with_limit(limit).try_acquire().await.expect("an answer").is_none());
+        }
+        let lock = client.lock("q");
+        let native = spawn_local(async move { lock.acquire().await.expect("it is acquired") });
+        wait().await;
+        let third = rig.enter(THIRD, "third").await;
+        assert!(!native.is_finished());
+        assert_eq!(client.lock_status("q").await.expect("an answer").waiting, 1);
+        rig.unlock(FIRST).await;
+        let guard = native.await.expect("no panic");
+        wait().await;
+        assert!(!third.is_finished());
+        guard.release().await.expect("it was held");
+        third.await.expect("it wins");
+    });
+}

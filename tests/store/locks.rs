@@ -187,7 +187,7 @@ async fn a_former_holder_cannot_write_in_the_else_branch() {
         guard.release().await.expect("still held");
         let result = fenced.txn(Txn { or_else: vec![Op::put("k", "too late")], ..Txn::default() }).await;
         assert_eq!(client.get("k").await, Ok(None));
-        assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
+        assert_eq!(result, Err(lost()));
     })
     .await;
 }
@@ -331,7 +331,7 @@ fn an_ephemeral_key_returns_after_its_lease_has_ended_but_replaces_no_other_valu
         assert_eq!(later().await, first);
 
         let Lifetime::Lease(lease) = first.lifetime else { panic!("{first:?}") };
-        client.put("k", "other").await.expect("it is put");
+        cluster.client().await.put("k", "other").await.expect("it is put");
         client.revoke_lease(lease).await.expect("the lease exists");
         assert_eq!(later().await.value, "other");
         client.delete("k").await.expect("it is deleted");
@@ -370,6 +370,8 @@ fn an_ephemeral_key_stays_so_through_several_changes_in_one_transaction() {
         for (ops, value) in [
             (vec![incr(), incr()], "7"),
             (vec![incr(), Op::Delete { key: "k".into() }, incr(), incr()], "2"),
+            (vec![Op::put("k", "9")], "9"),
+            (vec![Op::Delete { key: "k".into() }, Op::put("k", "1"), incr()], "2"),
             (vec![forever.clone(), incr(), forever], "6"),
         ] {
             for is_missing in [false, true] {
@@ -496,7 +498,7 @@ fn a_wait_lasts_as_long_as_asked_through_an_outage() {
 }
 
 #[test]
-fn a_deletion_by_a_holder_spares_its_locks_with_all_their_clients() {
+fn a_deletion_spares_locks_with_all_their_clients() {
     quorate::sim::TestCluster::simulate(1, 1, async |cluster| {
         let client = cluster.client().await;
         let other = cluster.client().await;
@@ -509,7 +511,7 @@ fn a_deletion_by_a_holder_spares_its_locks_with_all_their_clients() {
         let helper = cluster.client().await.fenced(own.fence());
         let nested = || Op::Txn(Box::new(Txn { then: vec![Op::delete_prefix("f/")], ..Txn::default() }));
         let deleted = || OpResult::DeletedRange(3);
-        for (deleter, entries) in [(&helper, 3), (&client, 4)] {
+        for (deleter, entries) in [(&helper, 3), (&client, 4), (&cluster.client().await, 3)] {
             let _plain = if entries == 4 { Some(acquire(&client, "f", LONG).await) } else { None };
             for way in 0..5 {
                 other.put_many([("f/!", ""), ("f/k", ""), ("f/z", "")]).await.expect("they are put");
@@ -523,11 +525,11 @@ fn a_deletion_by_a_holder_spares_its_locks_with_all_their_clients() {
                         Ok(OpResult::Txn { succeeded: true, results: vec![deleted()] })
                     ),
                 }
-                assert_eq!(other.count(Range::prefix("f/"), 0).await, Ok(entries), "{way}");
+                assert_eq!(other.including_locks().count(Range::prefix("f/"), 0).await, Ok(entries), "{way}");
             }
         }
-        cluster.client().await.delete_prefix("f/").await.expect("they are deleted");
-        timeout(LONG, own.lost()).await.expect("the deletion by another client takes the lock away");
+        cluster.client().await.delete_prefix("f/pool//").await.expect("they are deleted");
+        timeout(LONG, own.lost()).await.expect("the deletion of its queue takes the lock away");
     });
 }
 
@@ -549,7 +551,7 @@ fn an_ephemeral_key_that_begins_in_an_outage_is_put_afterwards() {
         assert_eq!(other.get("k").await.expect("a read").expect("it exists").value, "mine");
         assert!(!key.is_lost());
         key.delete().await.expect("it is deleted");
-        assert_eq!(other.count(Range::default(), 0).await, Ok(0));
+        assert_eq!(other.including_locks().count(Range::default(), 0).await, Ok(0));
     });
 }
 

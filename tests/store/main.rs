@@ -11,6 +11,7 @@ mod etcd_locks;
 mod etcd_members;
 mod etcd_terms;
 mod failover;
+mod folders;
 mod full_disks;
 mod health;
 mod http;

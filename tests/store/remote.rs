@@ -166,7 +166,7 @@ impl Process {
     }
 
     async fn keys(&self, prefix: &str) -> usize {
-        self.client.pages(Range::prefix(prefix)).all().await.unwrap().len()
+        self.client.including_locks().pages(Range::prefix(prefix)).all().await.unwrap().len()
     }
 }
 

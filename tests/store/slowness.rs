@@ -305,6 +305,7 @@ fn calls_that_fail_in_an_outage_leave_no_lock_and_no_key_after_it() {
         for node in &nodes {
             cluster.network().set_delay(node, "laptop", 100 * MILLISECOND..=100 * MILLISECOND);
         }
+        let other = other.including_locks();
         let keys = async || other.range(Range::prefix("")).await.expect("a majority runs").records.len();
         let ttl = 600 * SECOND;
         let mut orphans = 0;

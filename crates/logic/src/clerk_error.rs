@@ -50,7 +50,7 @@ pub enum ClerkError {
     LeaseExpired,
     /// The lock is not, or no longer, held under the fence of the change, and nothing was changed. Stop the work that
     /// the lock protects.
-    #[error("the lock {} is no longer held under this fence", quoted(.lock))]
+    #[error("the lock {} is no longer held under this fence; to write without it, use unfenced()", quoted(.lock))]
     LockLost {
         /// The name of the lock.
         lock: Bytes,

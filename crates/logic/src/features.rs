@@ -63,5 +63,7 @@ pub(crate) const LABELS: Level = TERM_NUMBERS;
 pub const OLDEST: Level = 13;
 /// Every node proposes only commands that it has decoded again, so no entry can stop the replicas.
 pub const CHECKED_ENTRIES: Level = 14;
+/// Range deletions spare the [keys of locks](super::kv::lock_keys), and reads can leave them out.
+pub const LOCK_KEYS: Level = CHECKED_ENTRIES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = CHECKED_ENTRIES;

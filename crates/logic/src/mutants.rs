@@ -188,6 +188,9 @@ mutants! {
     // Remote actors of the user.
     KeepsEarlierConnections: "a provider keeps delivering the messages of a connection that its caller has replaced";
     TimeoutsAreNotDelivered: "a message that has timed out is reported as not delivered, although it was written";
+    DeletesLocks: "the deletion of a folder takes the lock with its name away";
+    IgnoresOuterLocks: "a process that runs under a lock writes without its fence";
+    TrustsFirstRevisions: "a listing reads each shard at a moment of its own";
     IgnoresFences: "the writes of a singleton are accepted after it has lost its lock";
 }
 

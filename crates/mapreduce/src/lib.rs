@@ -52,7 +52,7 @@ pub mod logic;
 
 #[cfg(feature = "engine")]
 pub use self::engine::{
-    archive, bucket_output, builtin, cat, checksum, csv_output, disk_reserve, encoder, function, generate,
-    hadoop_classes, input, job_files, local, map, output, plan, python, reduce, run_file, scratch,
+    Guarded, archive, bucket_output, builtin, cat, checksum, csv_output, disk_reserve, encoder, function,
+    generate, hadoop_classes, input, job_files, local, map, output, plan, python, reduce, run_file, scratch,
     shared_output, task, workspace,
 };

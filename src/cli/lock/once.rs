@@ -41,6 +41,7 @@ impl Args {
     /// Runs the command if the job is due, and records its success.
     pub(super) async fn run_once(
         &self,
+        client: &Client,
         call: &OnceCall,
         guard: &LockGuard,
         target: &Target,
@@ -62,7 +63,7 @@ impl Args {
         if let Some(warning) = call.warning() {
             output::warn(warning);
         }
-        let code = self.run_command(guard, target, relay).await?;
+        let code = self.run_command(client, guard, target, relay).await?;
         if code != 0 {
             return Ok(code);
         }

@@ -1,9 +1,10 @@
 //! Keeps the ephemeral keys of a client ephemeral when it changes them with ordinary calls.
 //!
-//! An increment or an append would create a key that has just expired without a lease, and it would outlive its
-//! process. So such an operation becomes a nested transaction: put the key back if it is missing, make the change, and
-//! read the value with which the key returns the next time. Nested conditions see the keys as they were before the
-//! whole command, so the earlier operations of the command must be taken into account here.
+//! A put without a lifetime gets the lease of the key. An increment or an append would create a key that has just
+//! expired without a lease, and it would outlive its process. So such an operation becomes a nested transaction: put
+//! the key back if it is missing, make the change, and read the value with which the key returns the next time. Nested
+//! conditions see the keys as they were before the whole command, so the earlier operations of the command must be
+//! taken into account here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,13 +48,17 @@ impl OwnKeys {
     /// Returns the ephemeral keys that a command updates.
     fn updated_by(&self, command: &Command) -> BTreeMap<Bytes, Arc<OwnKey>> {
         let find = |op: &Op| Some((op.key().clone(), self.0.lock().get(op.key())?.last()?.clone()));
-        command.ops().filter(|op| is_update(op)).filter_map(find).collect()
+        command.ops().filter(|op| is_update(op) || is_plain_put(op)).filter_map(find).collect()
     }
 }
 
 /// Whether an operation changes a key without replacing or deleting it.
 fn is_update(op: &Op) -> bool {
     matches!(op, Op::Append { .. } | Op::Incr { .. } | Op::SetValue { .. } | Op::SetLifetime { .. })
+}
+
+fn is_plain_put(op: &Op) -> bool {
+    matches!(op, Op::Put { lifetime: Lifetime::Forever, .. })
 }
 
 /// Returns the update that an operation makes. That includes a transaction that either creates a key or updates it.
@@ -74,11 +79,11 @@ impl Client {
         Client { own_keys: Some(keys), ..self }
     }
 
-    /// Like [`write`](Self::write), but keeps the ephemeral keys of this client ephemeral.
+    /// Like [`write_fenced`](Self::write_fenced), but keeps the ephemeral keys of this client ephemeral.
     pub(in crate::client) async fn change(&self, command: Command) -> Result<Reply, ClerkError> {
         let keys = self.own_keys.as_ref().map(|keys| keys.updated_by(&command)).unwrap_or_default();
         if keys.is_empty() {
-            return self.write(command).await;
+            return self.write_fenced(command).await;
         }
         // Boxed, so that the futures of all other writes stay small.
         Box::pin(self.change_own_keys(command, keys)).await
@@ -130,7 +135,7 @@ impl Attempt<'_> {
             Command::Txn(txn) => Command::Txn(self.wrap_all(txn, &[], &mut intents)),
             _ => unreachable!("only these commands have operations"),
         };
-        let outcome = self.client.write(wrapped).await;
+        let outcome = self.client.write_fenced(wrapped).await;
         intents.into_iter().for_each(|intent| intent.end(&outcome));
         let Reply { revision, result } = outcome.map_err(|error| match (command, error) {
             (Command::Txn(_) | Command::Do(Op::Txn(_)), ClerkError::Operation { position, error }) => {
@@ -162,6 +167,13 @@ impl Attempt<'_> {
     }
 
     fn wrap<'a>(&self, op: &'a Op, earlier: &[&'a Op], intents: &mut Vec<Intent>) -> Op {
+        if let Op::Put { key, value, lifetime: Lifetime::Forever } = op
+            && let Some((own, lease)) = self.keys.get(key)
+        {
+            intents.push(Intent::new(own, value.clone()));
+            let then = vec![own.put_op(value.clone(), *lease), Op::Get { key: key.clone() }];
+            return Op::Txn(Box::new(Txn { then, ..Txn::default() }));
+        }
         let Some((update, (own, lease))) = update_in(op).and_then(|it| Some((it, self.keys.get(it.key())?)))
         else {
             let Op::Txn(txn) = op else { return op.clone() };
@@ -205,6 +217,12 @@ impl Attempt<'_> {
 
     /// Returns the result that the caller expects for its operation.
     fn unwrap(&self, op: &Op, result: OpResult) -> Option<OpResult> {
+        if let Some((own, lease)) = self.keys.get(op.key()).filter(|_| is_plain_put(op)) {
+            let OpResult::Txn { results, .. } = result else { return None };
+            let [version, OpResult::Record(Some(record))] = &results[..] else { return None };
+            own.learn(record, *lease);
+            return Some(version.clone());
+        }
         let Some((own, lease)) = update_in(op).and_then(|update| self.keys.get(update.key())) else {
             return if let Op::Txn(txn) = op { self.unwrap_all(txn, result) } else { Some(result) };
         };
@@ -220,8 +238,10 @@ impl Attempt<'_> {
         // Only the change of a lifetime is nested.
         while let OpResult::Txn { succeeded, results } = changed {
             if *succeeded {
-                self.client
-                    .warn(format!("{} stays ephemeral; only a put changes its lifetime", quoted(&own.key)));
+                self.client.warn(format!(
+                    "{} stays ephemeral; only a put with a time to live ends that",
+                    quoted(&own.key)
+                ));
             }
             changed = results.first()?;
         }

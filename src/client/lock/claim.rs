@@ -143,11 +143,13 @@ impl LockTask {
     }
 
     async fn acquire(&self, entry: &Entry) -> Result<Option<Fence>, ClerkError> {
-        match self.ranges() {
-            // The box keeps the future of a plain lock small.
-            Some(ranges) => Box::pin(Contender::new(entry, ranges).acquire(self.wait)).await,
-            None => entry.acquire((!self.wait).then(Instant::now)).await,
-        }
+        let until = (!self.wait).then(Instant::now);
+        let Some(ranges) = self.ranges() else { return entry.acquire(until).await };
+        // The box keeps the future of a plain lock small.
+        let Some(fence) = Box::pin(Contender::new(entry, ranges).acquire(self.wait)).await? else {
+            return Ok(None);
+        };
+        entry.after_etcd(&self.prefix, fence, until).await
     }
 
     /// Maintains an entry until the lock is released or lost. Returns `None` if the lease was lost before the caller

@@ -81,14 +81,8 @@ impl Fence {
     }
 
     /// Returns the common prefix of all keys in the queue of the lock.
-    fn queue(&self) -> Bytes {
+    pub(super) fn queue(&self) -> Bytes {
         self.place.slice(..self.name_length().map_or(0, |length| length + SEPARATOR.len()))
-    }
-
-    /// Like [`queue`](Self::queue). For a lock with a limit, it covers all slots and the waiting clients.
-    pub(super) fn whole_queue(&self) -> Bytes {
-        let limited = Limited::parse(&self.place);
-        limited.map_or_else(|| self.queue(), |slot| self.place.slice(..slot.name_length + SEPARATOR.len()))
     }
 
     /// Returns the length of the lock's name, which is the part of the key before the separator.
@@ -102,7 +96,14 @@ impl Fence {
     }
 
     /// Returns the error for a lost lock.
-    pub(in crate::client) fn lost(&self) -> ClerkError {
-        ClerkError::LockLost { lock: self.place.slice(..self.name_length().unwrap_or(self.place.len())) }
+    #[doc(hidden)]
+    pub fn lost(&self) -> ClerkError {
+        ClerkError::LockLost { lock: self.name() }
+    }
+
+    /// Returns the name of the lock, as its keys have it.
+    pub(super) fn name(&self) -> Bytes {
+        let length = Limited::parse(&self.place).map(|slot| slot.name_length).or(self.name_length());
+        self.place.slice(..length.unwrap_or(self.place.len()))
     }
 }

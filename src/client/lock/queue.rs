@@ -84,7 +84,7 @@ impl Entry {
             };
             let fence = Fence { place: self.key.clone(), token };
             if is_first {
-                return Ok(Some(fence));
+                return self.after_etcd(&self.queue, fence, until).await;
             }
             self.lock.is_queued.store(true, Ordering::Relaxed);
             loop {
@@ -93,7 +93,9 @@ impl Entry {
                 if entries.next().is_none_or(|own| own.key != self.key) {
                     continue 'join;
                 }
-                let Some(ahead) = entries.next() else { return Ok(Some(fence)) };
+                let Some(ahead) = entries.next() else {
+                    return self.after_etcd(&self.queue, fence, until).await;
+                };
                 let gone = self.wait_behind(&ahead);
                 match until {
                     Some(until) if Instant::now() >= until => return Ok(None),
@@ -102,6 +104,31 @@ impl Entry {
                 }
             }
         }
+    }
+
+    /// Waits until no client of etcd is ahead of an entry that is otherwise first, and returns its fence. Those clients
+    /// wait for all older native entries, too. Returns `None` if one is still ahead at `until`.
+    pub async fn after_etcd(
+        &self,
+        queue: &Bytes,
+        fence: Fence,
+        until: Option<Instant>,
+    ) -> Result<Option<Fence>, ClerkError> {
+        let mut has_waited = false;
+        while let Some(ahead) = self.lock.first_of_etcd(queue).await?.filter(|it| it.created < fence.token) {
+            self.lock.is_queued.store(true, Ordering::Relaxed);
+            has_waited = true;
+            match until {
+                Some(until) if Instant::now() >= until => return Ok(None),
+                Some(until) => drop(timeout_at(until, self.wait_behind(&ahead)).await),
+                None => self.wait_behind(&ahead).await,
+            }
+        }
+        // Callers begin again with a new lease if their entry has ended.
+        if has_waited && self.client().get(fence.key()).await?.is_none_or(|own| own.created != fence.token) {
+            return Err(ClerkError::LeaseExpired);
+        }
+        Ok(Some(fence))
     }
 
     /// Creates the key if the queue is empty, or if the caller may wait. Returns whether the queue was empty, and the

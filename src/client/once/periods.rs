@@ -22,6 +22,25 @@ const REST_PERCENT: u64 = 35;
 const EARLY_PERCENT: u64 = 90;
 /// The number of consecutive early runs that cannot be explained by daylight saving time or a manual call.
 const EARLY_RUNS: u64 = 3;
+/// A call this many percent of a period after a run began is not just the same line of another machine's crontab.
+const SEPARATE_PERCENT: u64 = 2;
+/// A run is late if more than this percentage of a period has passed since the last one.
+const LATE_PERCENT: u64 = 150;
+/// The number of consecutive late runs that cannot be explained by a weekend or an outage.
+const LATE_RUNS: u64 = 2;
+/// Calls that are this percentage of a period apart are lines of their own, and not a poll.
+const SPARSE_PERCENT: u64 = 25;
+
+/// How a schedule fails to run its job once in each period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Misfit {
+    /// The calls come a little less than a period apart, so that each of them runs the job.
+    TooOften,
+    /// Calls are skipped, although other periods have none.
+    TooRarely,
+    /// A call that looks like the retry of the last run has fallen into the next period.
+    RetryRuns,
+}
 
 /// The period of a caller, and its time zone.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +78,8 @@ impl Rule {
         last.is_none_or(|last| called_ms >= self.due(last).at_ms)
     }
 
-    /// Returns the updated record after a skipped call, or `None` if the update would not change when the job is due.
+    /// Returns the updated record after a skipped call, or `None` if the update would change neither when the job is
+    /// due nor its [misfit](Self::misfit).
     pub fn after_skip(self, last: &Success, called_ms: u64) -> Option<Success> {
         let schedule = last.schedule?;
         // Callers in different time zones use the latest end of the period. Otherwise each zone would run the job once.
@@ -67,7 +87,32 @@ impl Rule {
         let seen_ms = schedule.seen_ms.max(called_ms);
         let schedule = Some(Schedule { period_ms: self.period_ms, end_ms, seen_ms, ..schedule });
         let next = self.with_start(Success { schedule, ..last.clone() });
-        (self.due(&next) != self.due(last)).then_some(next)
+        let matters = self.due(&next) != self.due(last) || self.has_skipped(&next) != self.has_skipped(last);
+        matters.then_some(next)
+    }
+
+    fn percent_ms(self, percent: u64) -> u64 {
+        self.period_ms * percent / 100
+    }
+
+    /// Whether a separate call was skipped after this success.
+    fn has_skipped(self, success: &Success) -> bool {
+        success.schedule.is_some_and(|it| it.seen_ms > success.began_ms + self.percent_ms(SEPARATE_PERCENT))
+    }
+
+    /// Returns what a run with this schedule shows to be wrong with the calls.
+    pub fn misfit(self, last: Option<&Success>, run: Schedule) -> Option<Misfit> {
+        let is_retry = |before: Schedule| {
+            run.first_ms < before.first_ms + self.pause_ms()
+                && run.first_ms >= before.seen_ms + self.percent_ms(SPARSE_PERCENT)
+        };
+        if run.early_runs >= EARLY_RUNS {
+            Some(Misfit::TooOften)
+        } else if run.late_runs >= LATE_RUNS {
+            Some(Misfit::TooRarely)
+        } else {
+            last?.schedule.is_some_and(is_retry).then_some(Misfit::RetryRuns)
+        }
     }
 
     /// Returns the record of a run that begins at `now_ms`. `tried_ms` is the first call of an earlier, failed run.
@@ -85,8 +130,12 @@ impl Rule {
                 && first_ms < before.first_ms + self.period_ms * EARLY_PERCENT / 100
         };
         let before = last.and_then(|last| last.schedule).filter(is_early);
+        let is_late = |before: &Schedule| first_ms > before.first_ms + self.percent_ms(LATE_PERCENT);
+        let late_after =
+            last.filter(|last| self.has_skipped(last)).and_then(|last| last.schedule).filter(is_late);
         let schedule = Schedule {
             period_ms: self.period_ms,
+            late_runs: late_after.map_or(0, |before| before.late_runs + 1),
             first_ms,
             end_ms: end_of_period(first_ms, self.period_ms, self.zone),
             seen_ms: began_ms,
@@ -115,13 +164,6 @@ impl Rule {
     fn with_start(self, success: Success) -> Success {
         let due_ms = self.due(&success).at_ms;
         success.with_due_in_0_7(due_ms, self.period_ms)
-    }
-}
-
-impl Schedule {
-    /// Whether the calls come a little less than a period apart, so that each of them runs the job.
-    pub fn runs_too_often(self) -> bool {
-        self.early_runs >= EARLY_RUNS
     }
 }
 

@@ -39,10 +39,12 @@ pub(super) struct Schedule {
     pub first_ms: u64,
     /// When the period of that call ends by the clock.
     pub end_ms: u64,
-    /// The time of the last call. Calls that do not change when the job is due are not recorded.
+    /// The time of the last call. Most calls that do not change when the job is due are not recorded.
     pub seen_ms: u64,
     /// The number of runs in a row that came well before a period had passed.
     pub early_runs: u64,
+    /// The number of runs in a row that came after both a skipped call and a period without any.
+    pub late_runs: u64,
 }
 
 fn field<'a>(value: &'a [u8], name: &str) -> Option<&'a str> {
@@ -66,6 +68,7 @@ impl Success {
                 end_ms: number("end")?,
                 seen_ms: number("seen")?,
                 early_runs: number("early")?,
+                late_runs: number("late").unwrap_or(0),
             })
         };
         number("polled")?;
@@ -98,8 +101,12 @@ impl fmt::Display for Success {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // With `polled=0`, a skipped caller of 0.7.0 would rewrite the record, and drop the other words.
         write!(f, "start={} called={} token={} polled=1", self.start_ms, self.began_ms, self.token)?;
-        if let Some(Schedule { period_ms, first_ms, end_ms, seen_ms, early_runs }) = self.schedule {
+        if let Some(Schedule { period_ms, first_ms, end_ms, seen_ms, early_runs, late_runs }) = self.schedule
+        {
             write!(f, " period={period_ms} first={first_ms} end={end_ms} seen={seen_ms} early={early_runs}")?;
+            if late_runs > 0 {
+                write!(f, " late={late_runs}")?;
+            }
         }
         write!(f, " by=")?;
         self.owner.iter().try_for_each(|byte| match byte {

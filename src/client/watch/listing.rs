@@ -74,7 +74,7 @@ impl Client {
     /// # Errors
     /// As for [`watch`](Self::watch).
     pub async fn list_and_watch(&self, options: impl Into<WatchOptions>) -> Result<ListAndWatch, ClerkError> {
-        let options: WatchOptions = options.into();
+        let options = self.watched(options.into());
         let (seats, cursor) = self.prepare_watch(&options).await?;
         let state = match options.after {
             Some(_) => State::Watching(Box::new(Watch::new(options.clone(), cursor).start(&seats))),

@@ -7,25 +7,26 @@ use bytes::Bytes;
 
 use super::plan::{Plan, Seen, Step};
 use super::{Action, Kept};
-use crate::client::job_key;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::lock_keys::LockKey;
 use crate::logic::kv::op::{AuditEntry, Label, Lifetime, Range, Record, Revision, Revisions};
 
 /// How much two TTLs may differ and still count as equal. The comparison relies on wall clocks.
 const TTL_TOLERANCE_MS: u64 = 1000;
 
-/// A sequence of consecutive selected changes of one key.
+/// A sequence of consecutive selected changes of one key. A plan has one for each key, so the parts that the runs of a
+/// deletion lack are boxed.
 pub(super) struct Run {
     /// The records before the first change and after the last.
     before: Option<Record>,
-    after: Option<Record>,
+    after: Option<Box<Record>>,
     /// The revision of the change before the first; 0 if no earlier change can join the run.
     follows: Revision,
     revisions: Revisions,
     /// Whether the last change has replaced a record with a lease, as the release of a lock does.
     ends_lease: bool,
     /// The label of the key's last change, if that is not part of the run.
-    overtaken_by: Option<Option<Label>>,
+    overtaken_by: Option<Box<Option<Label>>>,
     /// Whether the key's last change has restored the state from before the run.
     is_restored: bool,
     /// Whether changes after the run are missing from the archive.
@@ -40,7 +41,7 @@ pub(super) struct Run {
 #[derive(Default)]
 pub(super) struct Runs {
     /// `None` if only expiries of the key are selected. An expiry is no mistake, so it is never part of a run.
-    runs: BTreeMap<Bytes, Option<Run>>,
+    runs: BTreeMap<Bytes, Option<Box<Run>>>,
 }
 
 /// Whether `change` merely rewrote what `earlier` wrote: the same value with the same lifetime.
@@ -64,7 +65,7 @@ pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
 /// Whether a change that replaced `previous` begins a run. For the record of a periodic job, only the newest state is
 /// worth restoring: an older one would run the job again.
 fn begins_run(previous: Option<&Record>) -> bool {
-    previous.and_then(job_key).is_some()
+    matches!(previous.and_then(LockKey::of), Some(LockKey::Success | LockKey::Attempt))
 }
 
 impl Run {
@@ -74,11 +75,11 @@ impl Run {
         let follows = if begins_run(event.previous.as_ref()) { 0 } else { follows };
         Run {
             ends_lease: matches!(event.previous, Some(Record { lifetime: Lifetime::Lease(_), .. })),
-            after: (!event.is_deletion()).then_some(event.record),
+            after: (!event.is_deletion()).then(|| Box::new(event.record)),
             before: event.previous,
             follows,
             revisions: Revisions { min: revision, max: revision },
-            overtaken_by: last.map(|(_, label)| label),
+            overtaken_by: last.map(|(_, label)| Box::new(label)),
             is_restored: false,
             precedes_hole: false,
             seen,
@@ -101,8 +102,8 @@ impl Run {
     pub(super) fn confirm(&mut self, present: Option<&Record>, seen: Revision) {
         self.seen = seen;
         let identity = |it: &Record| (it.modified, it.created, it.version, it.value.clone());
-        if present.map(identity) != self.after.as_ref().map(identity) {
-            self.overtaken_by.get_or_insert(None);
+        if present.map(identity) != self.after.as_deref().map(identity) {
+            self.overtaken_by.get_or_insert_default();
         } else if present.is_some() {
             // Every change alters the record, so any later change in the archive did not happen in this cluster.
             self.overtaken_by = None;
@@ -123,7 +124,7 @@ impl Runs {
     pub(super) fn within(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
         let runs = self.runs.range_mut(range.start.clone()..);
         runs.take_while(|(key, _)| range.end.is_empty() || **key < range.end)
-            .filter_map(|(key, run)| Some((key, run.as_mut()?)))
+            .filter_map(|(key, run)| Some((key, run.as_deref_mut()?)))
             .collect()
     }
 
@@ -142,7 +143,7 @@ impl Runs {
             let run =
                 if is_selected { Some(self.runs.entry(key).or_default()) } else { self.runs.get_mut(&key) };
             if let Some(Some(run)) = run {
-                run.overtaken_by = Some(entry.label);
+                run.overtaken_by = Some(Box::new(entry.label));
             }
             return;
         }
@@ -153,7 +154,7 @@ impl Runs {
             run.before = earlier.before;
             run.revisions.min = earlier.revisions.min;
         }
-        *place = Some(run);
+        *place = Some(Box::new(run));
     }
 
     /// Notes that changes of some keys may be missing after all that were appended so far.
@@ -178,13 +179,13 @@ impl Runs {
                 run.read_ms = read_ms;
             }
             Some(_) => {}
-            None => *run = Some(Run::of(entry, seen, read_ms)),
+            None => *run = Some(Box::new(Run::of(entry, seen, read_ms))),
         }
     }
 
     /// Whether there are runs, and each follows a change after this revision. Earlier changes cannot extend them.
     pub(super) fn all_follow(&self, revision: Revision) -> bool {
-        let follows = |run: &Option<Run>| run.as_ref().is_some_and(|run| run.follows > revision);
+        let follows = |run: &Option<Box<Run>>| run.as_ref().is_some_and(|run| run.follows > revision);
         !self.runs.is_empty() && self.runs.values().all(follows)
     }
 
@@ -198,8 +199,11 @@ impl Runs {
                 plan.add(&Step { key, action: Action::Keep(Kept::Expired), seen: Seen::Modified(0) }, None)?;
                 continue;
             };
-            let after = run.after.as_ref();
-            let action = match (Action::between(&key, after, run.before.as_ref()), run.overtaken_by) {
+            let after = run.after.as_deref();
+            let action = match (
+                Action::between(&key, after, run.before.as_ref()),
+                run.overtaken_by.map(|label| *label),
+            ) {
                 (action @ Action::Keep(Kept::Managed | Kept::Leased | Kept::Once), _) => action,
                 (Action::Restore { .. } | Action::Delete, Some(label)) if run.is_restored => {
                     Action::Keep(Kept::Restored(label))

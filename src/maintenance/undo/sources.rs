@@ -11,9 +11,10 @@ use super::plan::{Plan, Seen, Step};
 use super::runs::{Run, Runs, is_repeat};
 use super::{Action, Kept};
 use super::{Pattern, Selection, UndoError};
-use crate::client::{Audits, Client, Moment, Pages, job_key};
+use crate::client::{Audits, Client, Moment, Pages};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::lock_keys::LockKey;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revision, Revisions};
 use crate::maintenance::spool::Spool;
 
@@ -155,8 +156,11 @@ pub(super) async fn read_present(
     for (key, run) in runs {
         while records.pop_front_if(|record| record.key < *key).is_some() {}
         if records.is_empty() && has_more {
-            let mut pages =
-                client.pages(Range { start: key.clone(), ..range.clone() }).without_reserved_keys();
+            let mut pages = client
+                .including_locks()
+                .non_atomic()
+                .pages(Range { start: key.clone(), ..range.clone() })
+                .without_reserved_keys();
             while records.is_empty()
                 && let Some(page) = pages.next().await?
             {
@@ -233,8 +237,9 @@ pub(crate) async fn from_backup(
     progress: &dyn Fn(u64),
 ) -> Result<Plan, UndoError> {
     let mut plan = Plan::new(age_ms.map(|_| Instant::now()), patterns);
-    let ranges =
-        Pattern::ranges(patterns).into_iter().map(|range| client.pages(range).without_reserved_keys());
+    let ranges = Pattern::ranges(patterns)
+        .into_iter()
+        .map(|range| client.including_locks().non_atomic().pages(range).without_reserved_keys());
     let mut present = Present { ranges: ranges.collect(), records: VecDeque::new() };
     let mut saved = saved.items()?;
     let mut count = 0;
@@ -260,7 +265,9 @@ pub(crate) async fn from_backup(
         }
         let action = match Action::between(&wanted.key, found, Some(&wanted)) {
             // The backup may come from another cluster, whose job runs must not count in this one.
-            _ if job_key(&wanted).is_some() => Action::Keep(Kept::Once),
+            _ if matches!(LockKey::of(&wanted), Some(LockKey::Success | LockKey::Attempt)) => {
+                Action::Keep(Kept::Once)
+            }
             // A restore deletes nothing.
             Action::Delete => Action::Keep(Kept::Expired),
             Action::Restore { .. } if found.is_some() && !overwrites => Action::Keep(Kept::Differs),

@@ -136,7 +136,7 @@ pub(super) fn readable_keys(state: &AppState, principal: &Principal) -> Option<S
 async fn read(client: &Client, range: Range) -> Result<Value, ClerkError> {
     // One more tells whether there are more.
     let range = Range { max_keys: MAX_KEYS as u32 + 1, max_bytes: MAX_READ_BYTES as u32, ..range };
-    let mut pages = client.pages(range).without_reserved_keys();
+    let mut pages = client.including_locks().pages(range).without_reserved_keys();
     let mut keys = Vec::new();
     let mut bytes = 0;
     while keys.len() <= MAX_KEYS

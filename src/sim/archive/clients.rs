@@ -106,7 +106,7 @@ impl Run {
                 Some(lease) => client.revoke_lease(lease).await,
                 None => Ok(()),
             },
-            35 => client.atomic().delete_prefix(format!("{KEYS}1")).await.map(drop),
+            35 => client.delete_prefix(format!("{KEYS}1")).await.map(drop),
             _ => client.delete(key).await.map(drop),
         }
     }

@@ -58,7 +58,7 @@ fn at_port(key: &[u8]) -> Bytes {
 }
 
 async fn read_all(client: &Client) -> Result<Vec<Record>, Broken> {
-    let mut records = client.pages(Range::default()).all().await.map_err(failed)?;
+    let mut records = client.including_locks().pages(Range::default()).all().await.map_err(failed)?;
     records.retain(|record| !record.key.starts_with(RESERVED_KEYS.as_bytes()));
     Ok(records)
 }

@@ -36,11 +36,11 @@ async fn compact(client: &Client, sharding: Sharding, nodes: &[NodeId]) {
 }
 
 #[tokio::test]
-async fn an_atomic_listing_shows_one_moment_or_fails() {
+async fn a_listing_shows_one_moment_or_fails() {
     let (cluster, client) = start(3, &[1], "").await;
     // Some keys come before the reserved ones, and some after them.
     let keys = &[keys_of::<3>("A"), keys_of::<3>("k"), keys_of::<3>("z")].concat();
-    let (atomic, range) = (client.atomic(), Range { max_keys: 2, ..Range::default() });
+    let (atomic, range) = (client.clone(), Range { max_keys: 2, ..Range::default() });
     client.batch(incr_all(keys)).await.expect("it commits");
     let is_done = Cell::new(false);
     let write = async {
@@ -80,9 +80,10 @@ async fn an_atomic_listing_shows_one_moment_or_fails() {
     client.batch(incr_all(keys)).await.expect("it commits");
     numbers(&client, keys).await;
     compact(&client, Sharding::new(3), &[]).await;
-    let error = pages.all().await.expect_err("the moment is lost").to_string();
-    assert!(error.contains("cannot show one moment"), "{error}");
-    atomic
+    let error = pages.all().await.expect_err("the moment is lost");
+    assert!(error.is_history_lost(), "{error}");
+    client
+        .atomic()
         .with_consistency(Consistency::Stale)
         .pages(range)
         .all()

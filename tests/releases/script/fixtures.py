@@ -298,7 +298,7 @@ def record_small_files(program: Program, directory: Path) -> None:
 
         def fill(prefix: str) -> None:
             value = "yes $n | head -c 500000"
-            r.shell(f"for n in $(seq 12); do {value} | quorate put {prefix}/$n - {TIMEOUT} || exit; done")
+            r.shell(f"for n in $(seq 12); do {value} | quorate put {prefix}/$n --stdin {TIMEOUT} || exit; done")
 
         def checksum() -> str:
             return r.shell(f"({list_all()}) > listed && cksum listed")

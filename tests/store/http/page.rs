@@ -149,7 +149,6 @@ fn deleting_a_folder_spares_its_locks_even_those_taken_meanwhile() {
             client.put_many((0..200).map(|ms| (format!("f/{ms:03}"), ""))).await.unwrap();
             let counted = world.expect(200, "GET /page/purge?prefix=f/", "").await;
             assert_eq!(counted, json!({"count": 201, "has_locks": true}));
-            // Some of these locks appear between two keys after the keys are read, and before they are deleted.
             let take = async |ms: u64| {
                 sleep(Duration::from_millis(ms)).await;
                 client.lock(format!("f/{ms:03}{{{ms}}}")).acquire().await.unwrap()
@@ -159,8 +158,8 @@ fn deleting_a_folder_spares_its_locks_even_those_taken_meanwhile() {
                 world.expect(200, "DELETE /page/purge?prefix=f/", "").await
             };
             let (taken, reply) = tokio::join!(join_all((0..200).map(take)), purge);
-            assert_eq!(reply, json!({"deleted": 201, "error": null}));
-            let left = client.pages(Range::prefix("f")).all().await.unwrap();
+            assert_eq!(reply, json!({"deleted": 201}));
+            let left = client.including_locks().pages(Range::prefix("f")).all().await.unwrap();
             let places = taken.iter().chain([&held]).map(|guard| guard.fence().place);
             let expected = Vec::from_iter(places.chain(["f0".into()]));
             assert_eq!(Vec::from_iter(left.into_iter().map(|record| record.key)), expected);
@@ -169,7 +168,7 @@ fn deleting_a_folder_spares_its_locks_even_those_taken_meanwhile() {
 }
 
 #[test]
-fn a_folder_is_deleted_in_as_many_transactions_as_its_leases_need() {
+fn a_folder_is_deleted_with_the_keys_that_have_leases() {
     simulate(async || {
         let world = World::start(14).await;
         let client = &world.client;
@@ -181,10 +180,7 @@ fn a_folder_is_deleted_in_as_many_transactions_as_its_leases_need() {
             .step_by(2)
             .map(|number| client.put_for(format!("f/{number}{{t}}"), "", Lifetime::Lease(lease)));
         assert!(join_all(leased).await.iter().all(Result::is_ok));
-        assert_eq!(
-            world.expect(200, "DELETE /page/purge?prefix=f/", "").await,
-            json!({"deleted": 2100, "error": null})
-        );
+        assert_eq!(world.expect(200, "DELETE /page/purge?prefix=f/", "").await, json!({"deleted": 2100}));
         assert_eq!(client.count(Range::default(), 0).await.unwrap(), 0);
     });
 }

@@ -3,14 +3,11 @@
 use bytes::Bytes;
 use quorate_logic::ids::ShardId;
 use quorate_logic::kv::Sharding;
+use quorate_logic::kv::lock_keys::ETCD_LEASE_OFFSET;
 use quorate_logic::kv::op::{LeaseId, Lifetime, Range, Record, Revision};
 
 use super::pair::Pair;
 use super::proto::KeyValue;
-
-/// The difference between the ID of a lease and its number in the store. The store numbers leases and sessions from 1,
-/// and clients that choose IDs like small ones, too.
-const LEASE_OFFSET: u64 = 1 << 62;
 
 /// As the first key and as the end of a range, it means all keys.
 pub const ALL: Bytes = Bytes::from_static(&[0]);
@@ -74,7 +71,7 @@ impl Keyspace {
     }
 
     pub fn lease(&self, id: i64) -> LeaseId {
-        LeaseId { shard: self.shard, revision: (id as u64).wrapping_sub(LEASE_OFFSET) }
+        LeaseId { shard: self.shard, revision: (id as u64).wrapping_sub(ETCD_LEASE_OFFSET) }
     }
 
     /// Returns the lifetime of a key with this lease; 0 means no lease.
@@ -125,7 +122,7 @@ fn lease_of(lifetime: Lifetime) -> i64 {
 
 /// Returns the ID that a lease has for clients of the port.
 pub fn lease_id(lease: LeaseId) -> i64 {
-    lease.revision.wrapping_add(LEASE_OFFSET) as i64
+    lease.revision.wrapping_add(ETCD_LEASE_OFFSET) as i64
 }
 
 /// Returns the record for a key of etcd. That of a deletion has version 0.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_logic::cluster::RESERVED_KEYS;
+use quorate_logic::kv::lock_keys::LockKey;
 use quorate_logic::kv::op::{Compare, Op, OpResult, Range, Record, Relation, Revision, Target, Txn};
 
 use super::keyspace::Keyspace;
@@ -414,12 +415,16 @@ impl Responder<'_> {
                 Outcome::Put(PutResponse { header: self.header(true), prev_kv })
             }
             Operation::DeleteRange(delete) => {
-                let previous = if delete.prev_kv { Page::try_from(next()?)?.records } else { Vec::new() };
+                let mut previous = if delete.prev_kv { Page::try_from(next()?)?.records } else { Vec::new() };
                 let deleted = match next()? {
                     OpResult::Deleted(existed) => i64::from(existed),
                     OpResult::DeletedRange(count) => count as i64,
                     _ => return Err(Status::UNEXPECTED),
                 };
+                // The deletion has spared the keys of native locks.
+                if deleted < previous.len() as i64 {
+                    previous.retain(|record| LockKey::of(record).is_none());
+                }
                 let header = self.header(deleted > 0);
                 let prev_kvs = self.keys.key_values(previous);
                 Outcome::DeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })

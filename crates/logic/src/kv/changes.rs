@@ -122,7 +122,11 @@ impl<'a> Source<'a> {
             }
             passed += 1;
             let key = change.key();
-            if request.covers(key) && !is_reserved(key) {
+            let is_admitted = |state: &State| state.head().is_some_and(|row| request.lock_keys.admits(row));
+            if request.covers(key)
+                && !is_reserved(key)
+                && (is_admitted(&change.new) || is_admitted(&change.old))
+            {
                 let event = self.event(change, previous);
                 bytes += event.payload() as u64 + EVENT_OVERHEAD;
                 events.push(event);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::journal::{Change, State};
 use super::key::{Key, is_reserved};
 use super::limits::{Limit, at_most, at_position, caps, check_depth, check_txn_ops};
+use super::lock_keys::{is_asked_for, is_lock_key};
 use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
@@ -266,7 +267,11 @@ impl Machine {
                 Ok(OpResult::Deleted(true))
             }
             Op::DeleteRange { start, end } => {
-                let rows = self.rows.map().between(start, end).filter(|row| !is_reserved(row.key()));
+                let spares_locks = self.state.level >= features::LOCK_KEYS
+                    && !is_asked_for(start, end)
+                    && !mutant!(DeletesLocks);
+                let is_spared = |row: &Row| is_reserved(row.key()) || (spares_locks && is_lock_key(row));
+                let rows = self.rows.map().between(start, end).filter(|row| !is_spared(row));
                 let keys: Vec<Key> = rows.map(|row| Key::new(row.key())).collect();
                 let count = keys.len() as u64;
                 keys.into_iter().for_each(|key| self.delete(key));

@@ -18,7 +18,6 @@ use super::limits::{Limit, at_most, caps};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Op, OpResult, Range, Record, Revision};
 use super::optional_fields::serialize_with_optional_fields;
-use super::read::read_range;
 use super::row::{RECORD_OVERHEAD, Row};
 use super::succession::Successor;
 use super::term::NumberedTerm;
@@ -230,7 +229,7 @@ impl Machine {
         match step {
             LoadStep::Begin { backup } if !is_current => self.begin_load(attempt, backup)?,
             _ if !is_current => return Err(KvError::LoadReplaced),
-            LoadStep::Read(range) => return Ok(read_range(self.rows.map(), self.state.time_ms, &range)),
+            LoadStep::Read(range) => return Ok(self.source().range(&range)),
             LoadStep::Write { number, leases, records } if next_write > 0 && number >= next_write => {
                 // Later writes may replace the records of earlier ones, so none may be skipped or reordered.
                 if number > next_write {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::changes::Excerpt;
 use super::history::History;
 use super::journal::{Change, Journal};
+use super::lock_keys::LockIndex;
 use super::op::{Event, Lifetime, Outcome, Record, Revision};
 use super::row::{Expiry, Meta, Row};
 use super::select::Source;
@@ -68,7 +69,8 @@ impl Mirror {
 
     /// Reads changes that a search of the journal has found. Returns `None` if only a replica can answer.
     pub fn excerpt(&self, excerpt: &Excerpt) -> Option<Outcome> {
-        let source = Source { rows: &self.rows, history: &self.history, time_ms: 0 };
+        let locks = &LockIndex::default();
+        let source = Source { rows: &self.rows, locks, history: &self.history, time_ms: 0 };
         excerpt.found.map(|_| source.excerpt(excerpt)).filter(Result::is_ok)
     }
 }

@@ -66,6 +66,8 @@ mod label;
 mod lease;
 pub mod limits;
 mod load;
+#[doc(hidden)]
+pub mod lock_keys;
 mod locks;
 pub mod machine;
 mod mirror;

@@ -18,6 +18,8 @@ use super::blob;
 pub use super::label::Label;
 use super::limits::caps;
 pub use super::load::{LoadStatus, LoadStep, LoadedLease};
+#[doc(hidden)]
+pub use super::lock_keys::LockKeys;
 pub use super::query::{Changes, Order, Revisions, Select};
 pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Renewal, Reply};
 #[doc(hidden)]
@@ -181,7 +183,8 @@ pub enum Op {
     },
     /// Reads several keys, with more options than a range.
     Select(Box<Select>),
-    /// Deletes all keys of a range, except those of the cluster itself.
+    /// Deletes all keys of a range, except those of the cluster itself. It spares the keys of locks and of their jobs,
+    /// unless the range lies within the prefix `NAME//` or `NAME/once`.
     DeleteRange {
         /// The first key.
         #[serde(with = "blob")]
@@ -259,6 +262,10 @@ pub struct Range {
     pub max_bytes: u32,
     /// Whether to omit the values.
     pub keys_only: bool,
+    /// Whether to leave out the keys of locks. A client sets this for its listings.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub lock_keys: LockKeys,
 }
 
 impl Range {
@@ -725,6 +732,8 @@ impl Command {
     /// Returns the feature level that the command requires.
     pub fn level(&self) -> Level {
         match self {
+            // A read outside the log needs only a node that knows this field, so it is no part of `Op::level`.
+            Command::Do(_) | Command::Txn(_) if self.ops().any(Op::chooses_lock_keys) => features::LOCK_KEYS,
             Command::Do(op) => op.level(),
             Command::Txn(txn) => {
                 let of_ops = txn.then.iter().chain(&txn.or_else).map(Op::level);

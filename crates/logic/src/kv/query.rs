@@ -7,7 +7,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::blob;
-use super::op::{Range, Record, Revision};
+use super::op::{LockKeys, Range, Record, Revision};
 use super::optional_fields::serialize_with_optional_fields;
 
 /// A range of keys as of any revision in the history, which can be counted, filtered and sorted.
@@ -191,12 +191,17 @@ pub struct Changes {
     pub previous: bool,
     /// The size of the events at which the reply ends, in bytes; 0: the limit of the server.
     pub max_bytes: u32,
+    /// Whether to leave out the keys of locks.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub lock_keys: LockKeys,
 }
 
 impl Changes {
     /// Returns the request for the changes of the keys in `range` after a revision.
     pub fn of(range: &Range, after: Revision) -> Changes {
-        Changes { start: range.start.clone(), end: range.end.clone(), after, ..Changes::default() }
+        let Range { start, end, lock_keys, .. } = range.clone();
+        Changes { start, end, after, lock_keys, ..Changes::default() }
     }
 
     /// Whether the key is in the range.

@@ -11,10 +11,10 @@ use super::history::Past;
 use super::key::Key;
 use super::lease::{Lease, LeaseTable};
 use super::limits::caps;
+use super::lock_keys::{LockKeys, lock_with_queue};
 use super::machine::Machine;
 use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply, Select};
 use super::select::{Source, Stop};
-use super::tree::Tree;
 use crate::clients::ClientName;
 
 /// The number of leases in a reply.
@@ -67,7 +67,7 @@ impl Machine {
                 Err(refusal)
             }
             Op::Get { key } => Ok(self.get(key)),
-            Op::Range(range) => Ok(read_range(self.rows.map(), self.state.time_ms, range)),
+            Op::Range(range) => Ok(self.source().range(range)),
             Op::Select(select) if steps == QUICK_STEPS && self.source().needs_sortings(select) => {
                 return None;
             }
@@ -102,7 +102,12 @@ impl Machine {
     }
 
     pub(super) fn source(&self) -> Source<'_> {
-        Source { rows: self.rows.map(), history: &self.history, time_ms: self.state.time_ms }
+        Source {
+            rows: self.rows.map(),
+            locks: self.rows.locks(),
+            history: &self.history,
+            time_ms: self.state.time_ms,
+        }
     }
 
     fn read_lease(&self, id: LeaseId, keys: Option<&Range>) -> OpResult {
@@ -214,13 +219,21 @@ impl Page {
     }
 }
 
-/// Returns the records of a range up to its limits, but at least one.
-pub(super) fn read_range(rows: &Tree, time_ms: u64, range: &Range) -> OpResult {
-    let mut page = Page::new(range, time_ms);
-    let next = match rows.between(&range.start, &range.end).find(|row| !page.add((*row).into())) {
-        Some(_) if mutant!(CursorIgnored) => range.start.clone(),
-        Some(row) => Bytes::copy_from_slice(row.key()),
-        None => Bytes::new(),
-    };
-    OpResult::Records { records: page.records, next }
+impl Source<'_> {
+    /// Returns the records of a range up to its limits, but at least one.
+    pub(super) fn range(self, range: &Range) -> OpResult {
+        if range.lock_keys == LockKeys::OfEtcd {
+            let first = lock_with_queue(range).and_then(|name| self.locks.first_of_etcd(name));
+            let records = Vec::from_iter(first.map(|row| row.record(self.time_ms, true)));
+            return OpResult::Records { records, next: Bytes::new() };
+        }
+        let mut page = Page::new(range, self.time_ms);
+        let mut rows = self.rows.between(&range.start, &range.end).filter(|row| range.lock_keys.admits(row));
+        let next = match rows.find(|row| !page.add((*row).into())) {
+            Some(_) if mutant!(CursorIgnored) => range.start.clone(),
+            Some(row) => Bytes::copy_from_slice(row.key()),
+            None => Bytes::new(),
+        };
+        OpResult::Records { records: page.records, next }
+    }
 }

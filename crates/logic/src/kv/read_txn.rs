@@ -4,7 +4,7 @@ use super::execute::{check_condition, check_size};
 use super::limits::{Limit, at_most, at_position, caps};
 use super::machine::Machine;
 use super::op::{KvError, Op, OpResult, Outcome, Reply, Txn};
-use super::read::{QUICK_STEPS, not_a_read, read_range};
+use super::read::{QUICK_STEPS, not_a_read};
 use super::row::RECORD_OVERHEAD;
 use super::select::{Source, Stop};
 use super::walk::Steps;
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         let (result, steps) = match op {
             Op::Txn(nested) => return self.txn(nested),
             Op::Get { key } => (OpResult::Record(rows.get(key).map(|row| row.record(time_ms, false))), 1),
-            Op::Range(range) => (read_range(rows, time_ms, range), 1),
+            Op::Range(range) => (self.source.range(range), 1),
             Op::Select(select) => self.source.select(select, self.steps.left())?,
             _ => unreachable!("the transaction only reads"),
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::key::{Key, is_reserved};
+use super::lock_keys::LockIndex;
 use super::locks::{QueuePosition, Queues, lock_bytes, place_of};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
@@ -23,6 +24,7 @@ pub(super) struct Rows {
     /// The records that can expire: first those with a deadline, then those with a lease.
     by_expiry: BTreeSet<(Expiry, Key)>,
     queues: Queues,
+    locks: LockIndex,
 }
 
 impl Rows {
@@ -36,6 +38,10 @@ impl Rows {
 
     pub(super) fn queues(&self) -> &Queues {
         &self.queues
+    }
+
+    pub(super) fn locks(&self) -> &LockIndex {
+        &self.locks
     }
 
     pub(super) fn digest(&self) -> u128 {
@@ -61,7 +67,9 @@ impl Rows {
         self.digest = self.digest.wrapping_sub(row.digest());
         self.bytes -= row.footprint();
         self.lock_bytes -= lock_bytes(row);
+        self.locks.replace(Some(row), None);
         row.append(now, more);
+        self.locks.replace(None, Some(row));
         self.digest = self.digest.wrapping_add(row.digest());
         self.bytes += row.footprint();
         self.lock_bytes += lock_bytes(row);
@@ -76,6 +84,7 @@ impl Rows {
             None => {
                 let old = self.map.remove(key);
                 self.reserved -= u64::from(old.is_some() && is_reserved(key));
+                self.locks.replace(old.as_ref(), None);
                 self.note_replaced(key, old.as_ref(), Expiry::Never, None);
                 if self.map.is_empty() {
                     debug_assert_eq!(
@@ -99,6 +108,7 @@ impl Rows {
             debug_assert!(row.key() == key, "a record must be stored under its own key");
             expiry = row.expiry();
             place = place_of(&row);
+            self.locks.replace(old, Some(&row));
             self.digest = self.digest.wrapping_add(row.digest());
             self.bytes += row.footprint();
             self.lock_bytes += lock_bytes(&row);
@@ -116,6 +126,7 @@ impl Rows {
         self.lock_bytes += lock_bytes(&row);
         self.reserved += u64::from(is_reserved(row.key()));
         self.note_replaced(row.key(), None, row.expiry(), place_of(&row));
+        self.locks.replace(None, Some(&row));
         self.map.push(row);
     }
 

@@ -1,6 +1,7 @@
 //! Executes selections: ranges as of any revision, counted, filtered and sorted.
 
 use super::history::History;
+use super::lock_keys::LockIndex;
 use super::op::{KvError, OpResult, Order, Record, Select};
 use super::read::Page;
 use super::sorting::sort_window;
@@ -18,6 +19,7 @@ pub(super) enum Stop {
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
     pub(super) rows: &'a Tree,
+    pub(super) locks: &'a LockIndex,
     pub(super) history: &'a History,
     pub(super) time_ms: u64,
 }

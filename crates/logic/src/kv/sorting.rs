@@ -91,7 +91,8 @@ fn identity(select: &Select, current: Revision) -> Select {
     // Copies, because the bounds share the memory of their whole request.
     let [start, end] = [&select.range.start, &select.range.end].map(|key| key.to_vec().into());
     let at = if select.at == 0 { current } else { select.at };
-    Select { range: Range { start, end, ..Range::default() }, at, count: false, offset: 0, ..select.clone() }
+    let range = Range { start, end, lock_keys: select.range.lock_keys, ..Range::default() };
+    Select { range, at, count: false, offset: 0, ..select.clone() }
 }
 
 impl Source<'_> {

@@ -12,9 +12,10 @@ use std::ops::Bound;
 use super::history::{History, Past};
 use super::journal::{Change, State};
 use super::key::{RESERVED_END, is_reserved};
-use super::op::{Order, Range, Revision, Select};
+use super::op::{LockKeys, Order, Range, Revision, Select};
 use super::row::Row;
 use super::select::{Source, Stop};
+use super::tree::Tree;
 use crate::cluster::RESERVED_KEYS;
 
 /// The number of changes in the journal that count as one step. Most are passed over without reading their records.
@@ -47,10 +48,12 @@ type Visit<'v, 'a, T> = &'v dyn Fn(&mut Walk<'a>) -> Result<T, Stop>;
 
 impl<'a> Source<'a> {
     /// Returns the number of current keys in a range, without the reserved ones, in logarithmic time.
-    pub(super) fn count_now(self, Range { start, end, .. }: &Range) -> u64 {
+    pub(super) fn count_now(self, Range { start, end, lock_keys, .. }: &Range) -> u64 {
         let first_reserved = RESERVED_KEYS.as_bytes().max(start);
         let end_of_reserved = if end.is_empty() { RESERVED_END } else { RESERVED_END.min(end) };
-        (self.rows.count(start, end) - self.rows.count(first_reserved, end_of_reserved)) as u64
+        let count =
+            |tree: &Tree| (tree.count(start, end) - tree.count(first_reserved, end_of_reserved)) as u64;
+        count(self.rows) - if *lock_keys == LockKeys::Excluded { count(self.locks.native()) } else { 0 }
     }
 
     /// Returns the number of keys in the range of a selection, as of its revision.
@@ -62,9 +65,15 @@ impl<'a> Source<'a> {
             return Ok(count);
         }
         for change in self.later_changes(select.at, steps)? {
-            match (&change.old, &change.new) {
-                (State::Absent, _) if covers(&select.range, change.key()) => count = count.saturating_sub(1),
-                (_, State::Absent) if covers(&select.range, change.key()) => count += 1,
+            let counts = |state: &State| state.head().is_some_and(|row| select.range.lock_keys.admits(row));
+            // Without this, every change would have to read its records.
+            let replaces = !matches!((&change.old, &change.new), (State::Absent, _) | (_, State::Absent));
+            if replaces && select.range.lock_keys == LockKeys::Included {
+                continue;
+            }
+            match (counts(&change.old), counts(&change.new)) {
+                (false, true) if covers(&select.range, change.key()) => count = count.saturating_sub(1),
+                (true, false) if covers(&select.range, change.key()) => count += 1,
                 _ => {}
             }
         }
@@ -213,7 +222,7 @@ impl<'a> Walk<'a> {
                 0 => row.map(Past::from),
                 at => self.history.read(key, row, at, &mut self.steps.used),
             };
-            if past.is_some() {
+            if past.is_some_and(|past| self.select.range.lock_keys.admits(past.head)) {
                 self.found += 1;
                 return Ok(past);
             }

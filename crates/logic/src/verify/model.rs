@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::cluster::RESERVED_KEYS;
 use crate::ids::ShardId;
+use crate::kv::lock_keys::{LockKey, LockKeys, etcd_lock_of, is_asked_for, lock_with_queue};
 use crate::kv::op::{
     Command, Compare, KvError, LeaseId, Lifetime, Op, OpResult, Order, Outcome, Range, Record, Reply,
     Revision, Select, Target, Txn,
@@ -35,6 +36,9 @@ pub struct Model {
     /// The revision of changes to the cluster's own keys, if they take no new one.
     #[doc(hidden)]
     pub reserved_revision: Option<Revision>,
+    /// Whether range deletions spare the keys of locks.
+    #[doc(hidden)]
+    pub spares_locks: bool,
 }
 
 impl Model {
@@ -116,8 +120,11 @@ impl Model {
             Op::Select(select) => return self.select(select),
             Op::Delete { key } => return Ok(OpResult::Deleted(self.delete(key))),
             Op::DeleteRange { start, end } => {
-                let keys = self.records.keys().filter(|key| is_between(key, start, end) && !is_reserved(key));
-                let keys: Vec<Bytes> = keys.cloned().collect();
+                let spares_locks = self.spares_locks && !is_asked_for(start, end);
+                let lock_keys = if spares_locks { LockKeys::Excluded } else { LockKeys::Included };
+                let keys = self.records.values().filter(|it| admits(lock_keys, it)).map(|it| it.key.clone());
+                let keys =
+                    Vec::from_iter(keys.filter(|key| is_between(key, start, end) && !is_reserved(key)));
                 return Ok(OpResult::DeletedRange(keys.iter().filter(|key| self.delete(key)).count() as u64));
             }
             Op::Moment { .. } => {
@@ -211,7 +218,7 @@ impl Model {
         };
         let is_in_range = |record: &&Record| is_between(&record.key, &range.start, &range.end);
         let mut all: Vec<&Record> = records.values().filter(is_in_range).collect();
-        all.retain(|record| !is_reserved(&record.key));
+        all.retain(|record| !is_reserved(&record.key) && admits(range.lock_keys, record));
         let count = (count || count_only).then_some(all.len() as u64);
         all.retain(|record| {
             !count_only && created.contains(record.created) && modified.contains(record.modified)
@@ -242,8 +249,19 @@ impl Model {
     }
 
     pub(super) fn range(&self, range: &Range) -> OpResult {
-        let in_range =
-            self.records.values().filter(|record| is_between(&record.key, &range.start, &range.end));
+        if range.lock_keys == LockKeys::OfEtcd {
+            let name = lock_with_queue(range);
+            let is_entry = |record: &&Record| match record.lifetime {
+                Lifetime::Lease(lease) => name.is_some() && etcd_lock_of(&record.key, lease) == name,
+                _ => false,
+            };
+            let first = self.records.values().filter(is_entry).min_by_key(|record| record.created);
+            let records =
+                Vec::from_iter(first.map(|record| Record { value: Bytes::new(), ..record.clone() }));
+            return OpResult::Records { records, next: Bytes::new() };
+        }
+        let admitted = self.records.values().filter(|record| admits(range.lock_keys, record));
+        let in_range = admitted.filter(|record| is_between(&record.key, &range.start, &range.end));
         let mut all: Vec<Record> = in_range.map(|record| self.for_reply(record)).collect();
         let next = limit(&mut all, range).unwrap_or_default();
         OpResult::Records { records: all, next }
@@ -264,6 +282,10 @@ fn limit(records: &mut Vec<Record>, range: &Range) -> Option<Bytes> {
 /// Whether the key is at least `start`, and before `end` unless that is empty.
 pub(super) fn is_between(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
     key >= start && (end.is_empty() || key < end)
+}
+
+pub(super) fn admits(lock_keys: LockKeys, record: &Record) -> bool {
+    lock_keys != LockKeys::Excluded || LockKey::of(record).is_none()
 }
 
 pub(super) fn is_reserved(key: &Bytes) -> bool {

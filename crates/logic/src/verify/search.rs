@@ -234,6 +234,7 @@ impl<'a> Search<'a> {
         Model {
             revision: self.operation(at).revision().unwrap_or(0),
             records: records.map(|record| (record.key.clone(), record)).collect(),
+            spares_locks: true,
             ..Model::default()
         }
     }

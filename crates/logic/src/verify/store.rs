@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 pub use self::steps::{Decided, Milestone};
-use super::model::{is_between, is_reserved};
+use super::model::{admits, is_between, is_reserved};
 use crate::access::{begins_with_any, lock_in_braces};
 use crate::clients::ClientName;
 use crate::features::{HISTORY, Level, NAMED_SESSIONS, PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
 use crate::ids::ShardId;
 use crate::kv::named;
 use crate::kv::op::{
-    Changes, Command, Event, KvError, Label, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
-    RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
+    Changes, Command, Event, KvError, Label, LeaseId, Lifetime, LoadStep, LockKeys, LogCommand, OpResult,
+    Outcome, RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
 };
 use crate::kv::two_phase::Step;
 use crate::kv::{CLOSED_AT_START, READ_ONLY};
@@ -89,7 +89,11 @@ impl StoreModel {
                 _ => None,
             },
         };
-        events.filter(|event| is_wanted(&event.record.key)).map(for_reply).collect()
+        let is_admitted = |Event { record, previous }: &Event| {
+            let mut states = previous.iter().chain((record.version > 0).then_some(record));
+            request.lock_keys != LockKeys::Excluded || states.any(|it| admits(request.lock_keys, it))
+        };
+        events.filter(|event| is_wanted(&event.record.key) && is_admitted(event)).map(for_reply).collect()
     }
 
     /// Executes a selection.
@@ -517,6 +521,7 @@ impl StoreModel {
             Command::Load { attempt, step } => self.load(*attempt, step)?,
             Command::UseLevel { .. } => {
                 self.level = self.level.max(command.level());
+                self.model.spares_locks = self.level >= crate::features::LOCK_KEYS;
                 OpResult::Done
             }
             Command::RequireRights { .. } if self.level < RIGHTS => {

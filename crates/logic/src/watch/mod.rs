@@ -31,7 +31,7 @@ use bytes::Bytes;
 pub use self::copies::Copies;
 use self::scan::Scan;
 pub use self::subscriptions::{Notice, Step, Subscriptions, WatchId};
-use super::kv::op::{Changes, Revision};
+use super::kv::op::{Changes, LockKeys, Revision};
 use super::kv::{Excerpt, Found, Journal, Position};
 
 /// The number of changes and matches that the front scan handles in one step. A scan that catches up handles twice as
@@ -71,7 +71,7 @@ struct Poll<T> {
 }
 
 /// The fields of [`Excerpt`], which does not implement `Ord`.
-type ReadKey = (Position, Option<Found>, Bytes, Bytes, bool, u32);
+type ReadKey = (Position, Option<Found>, Bytes, Bytes, bool, u32, LockKeys);
 
 /// A poll that has ended without events.
 pub struct Ended<T> {
@@ -251,15 +251,21 @@ impl<T> Watchers<T> {
 
     /// Returns the callers of a read, which is added if it is new.
     fn readers(&mut self, from: Position, found: Option<Found>, changes: Changes) -> &mut Vec<T> {
-        let Changes { start, end, previous, max_bytes, .. } = changes;
-        self.reads.entry((from, found, start, end, previous, max_bytes)).or_default()
+        let Changes { start, end, previous, max_bytes, lock_keys, .. } = changes;
+        self.reads.entry((from, found, start, end, previous, max_bytes, lock_keys)).or_default()
     }
 
     /// Removes the reads that are due, each with the callers that its result answers.
     pub fn take_reads(&mut self) -> impl Iterator<Item = (Excerpt, Vec<T>)> + use<T> {
         std::mem::take(&mut self.reads).into_iter().map(|(key, callers)| {
-            let ((after, skip), found, start, end, previous, max_bytes) = key;
-            (Excerpt { changes: Changes { start, end, after, skip, previous, max_bytes }, found }, callers)
+            let ((after, skip), found, start, end, previous, max_bytes, lock_keys) = key;
+            (
+                Excerpt {
+                    changes: Changes { start, end, after, skip, previous, max_bytes, lock_keys },
+                    found,
+                },
+                callers,
+            )
         })
     }
 

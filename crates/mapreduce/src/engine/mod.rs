@@ -50,3 +50,5 @@ pub mod task;
 mod task_pool;
 #[doc(hidden)]
 pub mod workspace;
+
+pub use stream::Guarded;

@@ -10,8 +10,10 @@ use super::pending::{Owner, Pending, State, request_id};
 use super::silence::SILENCE;
 use super::state::{Clerk, Output, Shard};
 use crate::logic::access::Principal;
+use crate::logic::features::LOCK_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
+use crate::logic::kv::op::LockKeys;
 use crate::logic::kv::op::{Command, LeaseId, OpResult, Reply, Stamp};
 use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Request, RequestBody};
@@ -323,7 +325,14 @@ impl Clerk {
                 let is_probe = shard.is_some_and(|shard| shard.route.is_probe(serial));
                 let wait_ms = if is_probe { 0 } else { *wait_ms };
                 pending.server_wait = Duration::from_millis(wait_ms.into());
-                RequestBody::Read { op: op.clone(), consistency: *consistency, wait_ms }
+                let mut op = op.clone();
+                // During an upgrade, an older node lists the keys of locks like any others.
+                if let Some(lock_keys) = op.lock_keys_mut()
+                    && self.endpoints.level_below(to, LOCK_KEYS).is_some()
+                {
+                    *lock_keys = LockKeys::Included;
+                }
+                RequestBody::Read { op, consistency: *consistency, wait_ms }
             }
             Action::Admin { request, .. } => RequestBody::Admin(request.clone()),
             Action::MapReduce(request) => RequestBody::MapReduce(request.clone()),

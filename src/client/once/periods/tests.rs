@@ -126,6 +126,7 @@ struct Job {
     gave_up: usize,
     most_waiting: usize,
     warnings: usize,
+    misfits: Vec<Misfit>,
 }
 
 impl Job {
@@ -139,6 +140,7 @@ impl Job {
             gave_up: 0,
             most_waiting: 0,
             warnings: 0,
+            misfits: Vec::new(),
         }
     }
 
@@ -183,7 +185,9 @@ impl Job {
             let now = free_at.max(called);
             let success = self.rule.run(self.last.as_ref(), self.tried, called, now);
             let schedule = success.schedule.expect("a schedule");
-            self.warnings += usize::from(schedule.runs_too_often());
+            let misfit = self.rule.misfit(self.last.as_ref(), schedule);
+            self.warnings += usize::from(misfit == Some(Misfit::TooOften));
+            self.misfits.extend(misfit);
             let (duration, succeeds) = run(now);
             free_at = now + duration;
             self.tried = (!succeeds).then_some(schedule.first_ms);
@@ -476,5 +480,28 @@ fn a_single_line_runs_each_time_on_machines_of_both_releases() {
             }
             assert_eq!(runs, 1, "{crontab:?} at {time}: {record}");
         }
+    }
+}
+
+#[test]
+fn only_schedules_that_do_not_fit_their_period_are_reported() {
+    let daily =
+        |period, first, second| crontab(period, Line::Daily(first * HOUR), Some(Line::Daily(second * HOUR)));
+    for zone in ZONES {
+        for crontab in CRONTABS {
+            // The year begins at midnight, which can be between a line and its retry.
+            let misfits = Job::of(crontab, zone).succeed().misfits;
+            assert!(
+                matches!(misfits[..], [] | [Misfit::RetryRuns])
+                    && (misfits.is_empty() || crontab.retry.is_some())
+            );
+        }
+        assert_eq!(Job::of(TWICE, zone).succeed().misfits, []);
+        let misfits = Job::of(daily(12 * HOUR, 9, 11), zone).succeed().misfits;
+        assert_eq!(misfits, [Misfit::TooRarely; 363]);
+
+        let mut evenings = Job::of(crontab(DAY, Line::Daily(20 * HOUR), None), zone);
+        evenings.schedule(Line::Daily(8 * HOUR).times(zone).into_iter().skip(1));
+        assert_eq!(evenings.succeed().misfits, [Misfit::RetryRuns]);
     }
 }

@@ -43,7 +43,7 @@ async fn fill(client: &Client, keys: usize, value_bytes: usize) {
 /// Deletes the keys, and returns a selection of that deletion.
 async fn delete(client: &Client) -> Selection {
     let range = Range::prefix("app/");
-    let deletion = client.delete_keys(range.clone(), false).await.expect("they are deleted");
+    let deletion = client.non_atomic().delete_keys(range.clone(), false).await.expect("they are deleted");
     let revisions =
         deletion.before.iter().map(|(shard, at)| (*shard, Revisions { min: at + 1, max: at + 1 }));
     let request = Audit { start: range.start, end: range.end, ..Audit::default() };

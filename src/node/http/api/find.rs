@@ -40,7 +40,7 @@ impl Call {
             range.start = Range::version_of(&after).end;
         }
         let _turn = self.state.listings.acquire().await;
-        let mut pages = self.client.select(range.into());
+        let mut pages = self.client.non_atomic().select(range.into());
         let mut keys = Vec::new();
         let mut searched = 0;
         let mut bytes = 0;

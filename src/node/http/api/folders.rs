@@ -10,7 +10,7 @@ use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::{Entry, Level, json_of_name};
 use crate::client::{
-    Limited, Op, OpResult, Range, Record, SEPARATOR, Select, queue_of_lock, unexpected_response,
+    Limited, Moment, Op, OpResult, Range, Record, SEPARATOR, Select, queue_of_lock, unexpected_response,
 };
 use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
@@ -39,7 +39,9 @@ impl Call {
             joins_queues: true,
         };
         let _turn = self.state.listings.acquire().await;
-        let (entries, next) = self.read_level(&level).await?;
+        // The page reads again every few seconds, which must not delay writes.
+        let reader = self.client.including_locks().non_atomic();
+        let (entries, next) = self.read_level(&level, &reader, &mut Moment::new()).await?;
         let (mut entries_of_locks, more_locks) = self.locks_in_braces(&level).await?;
         let mut keys = Vec::new();
         let mut folders = Vec::new();
@@ -77,7 +79,7 @@ impl Call {
         // queues. So the node lists the queues with its own rights, and then reads each with the user's rights.
         let node = self.state.api.client_of(&self.state.shared, Principal::Node.into()).await?;
         let reader = if self.may_read(&level.prefix) { &self.client } else { &node };
-        let (entries, next) = level.read(reader).await?;
+        let (entries, next) = level.read(&reader.including_locks().non_atomic(), &mut Moment::new()).await?;
         let with_queue = |entry: &Entry| Some((level.queue_of(entry.name())?, entry.name().clone()));
         let locks =
             Vec::from_iter(entries.iter().filter_map(with_queue).filter(|(queue, _)| self.may_read(queue)));

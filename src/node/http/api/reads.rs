@@ -9,7 +9,7 @@ use serde_json::json;
 use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::{Entry, Level, json_of_name};
-use crate::client::{Lifetime, Range, json_of_change};
+use crate::client::{Client, Lifetime, Moment, Range, json_of_change};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Audit, Revisions};
 use crate::node::http::keys::readable_keys;
@@ -82,8 +82,13 @@ impl Call {
     }
 
     /// Reads a page of a listing. A permission error names the keys that the user may read.
-    pub(super) async fn read_level(&self, level: &Level) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
-        level.read(&self.client).await.map_err(|error| match error {
+    pub(super) async fn read_level(
+        &self,
+        level: &Level,
+        client: &Client,
+        moment: &mut Moment,
+    ) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
+        level.read(client, moment).await.map_err(|error| match error {
             ClerkError::PermissionDenied(text) => {
                 ClerkError::PermissionDenied(readable_keys(&self.state, &self.principal).unwrap_or(text))
             }
@@ -104,7 +109,8 @@ impl Call {
             ..Level::default()
         };
         let _turn = self.state.listings.acquire().await;
-        let (entries, next) = self.read_level(&level).await?;
+        let mut moment = Moment::new();
+        let (entries, next) = self.read_level(&level, &self.client, &mut moment).await?;
         let mut keys = Vec::new();
         let mut folders = Vec::new();
         for entry in entries {
@@ -115,7 +121,7 @@ impl Call {
         }
         let mut page = json!({"keys": keys, "folders": folders, "next": next.as_deref().map(json_of_name)});
         if parameters.flag("count")? {
-            page["count"] = self.client.count(Range::prefix(level.prefix), 0).await?.into();
+            page["count"] = self.client.count_at(Range::prefix(level.prefix).into(), &moment).await?.into();
         }
         Ok(([(CONTENT_TYPE, JSON)], self.counted(page.to_string().into())?).into_response())
     }

@@ -20,9 +20,10 @@ use crate::kv::journal::{Change, State};
 use crate::kv::label::Mark;
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
+use crate::kv::lock_keys::LockIndex;
 use crate::kv::machine::{Machine, Scalars, Stats};
 use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select, Txn};
-use crate::kv::read::{list_leases, read_range};
+use crate::kv::read::list_leases;
 use crate::kv::row::Row;
 use crate::kv::select::{Source, Stop};
 use crate::kv::sorting::Sortings;
@@ -39,6 +40,7 @@ use crate::raft::lineage::Lineage;
 pub struct Frozen {
     state: Scalars,
     rows: Tree,
+    locks: LockIndex,
     rows_digest: u128,
     leases: LeaseTable,
     holdings: Holdings,
@@ -57,6 +59,7 @@ impl Machine {
         Frozen {
             state: self.state,
             rows: self.rows.map().clone(),
+            locks: self.rows.locks().clone(),
             rows_digest: self.rows.digest(),
             leases: self.leases.table().clone(),
             holdings: self.leases.holdings().clone(),
@@ -120,7 +123,7 @@ impl Frozen {
 
     /// Reads a range from the copy, like [`Machine::read`].
     pub fn range(&self, range: &Range) -> Reply {
-        Reply { revision: self.state.revision, result: read_range(&self.rows, self.state.time_ms, range) }
+        Reply { revision: self.state.revision, result: self.source().range(range) }
     }
 
     /// Lists the leases of the copy, like [`Machine::read`].
@@ -161,7 +164,7 @@ impl Frozen {
     }
 
     pub(in crate::kv) fn source(&self) -> Source<'_> {
-        Source { rows: &self.rows, history: &self.history, time_ms: self.state.time_ms }
+        Source { rows: &self.rows, locks: &self.locks, history: &self.history, time_ms: self.state.time_ms }
     }
 
     /// Returns the hash of the state, which is that of [`Machine::hash`] when the copy was taken.

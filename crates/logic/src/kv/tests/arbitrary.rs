@@ -3,8 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::kv::op::LockKeys;
 
-const KEYS: &[&str] = &["", "a", "ab", "b", "a key that is too long to be stored inline", "_quorate/x"];
+const KEYS: &[&str] =
+    &["", "a", "ab", "b", "a key that is too long to be stored inline", "_quorate/x", "a//1:2"];
 
 fn key() -> impl Strategy<Value = Bytes> {
     proptest::sample::select(KEYS).prop_map(bytes)
@@ -32,13 +34,17 @@ fn lifetime() -> impl Strategy<Value = Lifetime> {
 }
 
 fn range() -> impl Strategy<Value = Range> {
-    (key(), key(), 0..3u32, any::<bool>()).prop_map(|(start, end, max_keys, keys_only)| Range {
-        start,
-        end,
-        max_keys,
-        max_bytes: 0,
-        keys_only,
-    })
+    let lock_keys = prop_oneof![Just(LockKeys::Included), Just(LockKeys::Excluded)];
+    (key(), key(), 0..3u32, any::<bool>(), lock_keys).prop_map(
+        |(start, end, max_keys, keys_only, lock_keys)| Range {
+            start,
+            end,
+            max_keys,
+            max_bytes: 0,
+            keys_only,
+            lock_keys,
+        },
+    )
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -137,6 +143,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
         1 => prop_oneof![
             Just(Command::use_level(crate::features::TERM_NUMBERS)),
+            Just(Command::use_level(crate::features::LOCK_KEYS)),
             (1..4u64, 0..9u64).prop_map(|(term, unix_ms)| Command::NumberTerm { term, unix_ms }),
         ],
         1 => renewals(),

@@ -81,6 +81,7 @@ impl Decided {
             let records = if *shard == self.id.home { self.home.clone() } else { store.records_for(self.id) };
             whole.records.extend(records.ok_or_else(unprepared)?);
             whole.leases.extend(&store.model.leases);
+            whole.spares_locks |= store.model.spares_locks;
         }
         // Only the shard of an absent key knows when it was deleted. The home may have applied its part by now.
         for compare in &mut txn.compare {
@@ -95,9 +96,20 @@ impl Decided {
         }
         match (&self.outcome, whole.execute(&Command::Txn(txn))) {
             (Ok(result), Ok(expected)) if is_consistent(result, &expected.result) => Ok(()),
-            (Err(error), Err(expected)) if *error == expected => Ok(()),
+            (Err(error), Err(expected)) if without_current_revision(error) == expected => Ok(()),
             (outcome, expected) => Err(format!("is decided as {outcome:?}, expected {expected:?}")),
         }
+    }
+}
+
+/// Returns an error as the keys of several shards give it, which have no common revision.
+fn without_current_revision(error: &KvError) -> KvError {
+    match error {
+        KvError::FutureRevision { asked, .. } => KvError::FutureRevision { asked: *asked, current: 0 },
+        KvError::Operation { position, error } => {
+            KvError::Operation { position: *position, error: Box::new(without_current_revision(error)) }
+        }
+        error => error.clone(),
     }
 }
 

@@ -129,7 +129,8 @@ proptest! {
         let mut client = Client { rig, whole, subscriptions, watches: Vec::new(), is_paused: false, asked: None };
         client.subscriptions.open(SUBSCRIBER);
         for (number, ((start, end), max_bytes)) in (0..).zip(watches.into_iter().flat_map(|it| vec![it; copies])) {
-            let changes = Changes { start, end, after: client.rig.revision(), skip: 0, previous: true, max_bytes };
+            let after = client.rig.revision();
+            let changes = Changes { start, end, after, previous: true, max_bytes, ..Changes::default() };
             client.subscriptions.start((SUBSCRIBER, number), changes.clone(), 0, false, &mut client.rig.watchers);
             client.watches.push((changes, Vec::new()));
         }
@@ -159,7 +160,15 @@ fn identical_watchers_share_their_entries_and_end_one_by_one() {
     let mut subscriptions = Subscriptions::default();
     subscriptions.open(SUBSCRIBER);
     let (start, end) = ("a".into(), "b".into());
-    let changes = Changes { start, end, after: rig.revision(), skip: 0, previous: false, max_bytes: 0 };
+    let changes = Changes {
+        start,
+        end,
+        after: rig.revision(),
+        skip: 0,
+        previous: false,
+        max_bytes: 0,
+        ..Changes::default()
+    };
     let ids = || (0..COUNT).map(|number| (SUBSCRIBER, number));
     ids().for_each(|id| subscriptions.start(id, changes.clone(), 0, false, &mut rig.watchers));
     assert_eq!(rig.watchers.polls.len(), COUNT as usize / crate::watch::MAX_SHARING);

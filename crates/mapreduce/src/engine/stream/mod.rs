@@ -32,6 +32,7 @@ mod unread;
 
 pub(super) use command::Command;
 pub(super) use frames::write_file;
+pub use orphans::Guarded;
 pub(super) use programs::{SHELL, add_file, make_runnable, spawn, wait_for_starts};
 pub(super) use stderr::Remarks;
 pub(super) use unread::UnreadInput;

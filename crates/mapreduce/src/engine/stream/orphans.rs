@@ -7,35 +7,43 @@
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::programs::SHELL;
 use crate::engine::task::PROCESS_MARK;
 
-/// Reads lines `add TARGET` and `remove TARGET`. A target is `-GROUP`, or a variable in the environment of processes.
+/// Reads lines `add TARGET`, `remove TARGET` and `grace SECONDS`. A target is `-GROUP`, or a text in the environment of
+/// processes. With a grace period, those first get SIGTERM.
 /// The search is repeated, because a process may have started others in the meantime.
-const GUARD: &str = r#"# quorate: kills the commands of MapReduce tasks when their worker has ended
+const GUARD: &str = r#"# quorate: kills the commands of tasks and locks when the process that runs them has ended
 trap '' HUP INT TERM
 targets=' '
+grace=
 while read -r change target; do
     case $change in
         add) targets="$targets$target " ;;
+        grace) grace=$target ;;
         remove) targets="${targets%% $target *} ${targets#* $target }" ;;
     esac
 done
 for target in $targets; do
     case $target in -*) kill -s KILL -- "$target" ;; esac
 done
+signal() {
+    found=$(grep -lsF "$target" /proc/[0-9]*/environ)
+    for file in $found; do
+        file=${file#/proc/}
+        kill -s "$1" "${file%/environ}"
+    done
+    [ -n "$found" ]
+}
 for target in $targets; do
     case $target in -*) continue ;; esac
+    [ -n "$grace" ] && signal TERM && sleep "$grace"
     for search in 1 2 3 4 5 6 7 8 9 10; do
-        found=$(grep -lsF "$target" /proc/[0-9]*/environ)
-        [ -n "$found" ] || break
-        for file in $found; do
-            file=${file#/proc/}
-            kill -s KILL "${file%/environ}"
-        done
+        signal KILL || break
     done
 done"#;
 
@@ -48,9 +56,21 @@ struct State {
 }
 
 /// Processes that are killed if this process ends before the value is dropped.
-pub(super) struct Guarded(String);
+pub struct Guarded(String);
 
 impl Guarded {
+    /// Guards the processes whose environment contains a word of letters and digits. They get SIGTERM first, and
+    /// SIGKILL after `grace`.
+    pub fn with_grace(word: &str, grace: Duration) -> Self {
+        assert!(
+            !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric()),
+            "a shell reads the word"
+        );
+        let guarded = Self::new(word.to_owned());
+        STATE.lock().send(&format!("grace {:.3}\n", grace.as_secs_f64()));
+        guarded
+    }
+
     /// Guards the processes with this value of [`PROCESS_MARK`].
     pub(super) fn mark(mark: &str) -> Self {
         Self::new(format!("{PROCESS_MARK}={mark}"))
@@ -104,7 +124,8 @@ fn start_guard() -> io::Result<Child> {
     let mut shell = std::process::Command::new(SHELL);
     shell.args(["-c", GUARD]).current_dir("/");
     shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    // It must survive what kills this process: a signal to its group, or the end of a task that has started it.
-    shell.process_group(0).env_remove(PROCESS_MARK);
+    // It must survive what kills this process: a signal to its group, or another guard that finds it by its
+    // environment.
+    shell.process_group(0).env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     super::programs::spawn(&mut shell)
 }
