@@ -8,6 +8,7 @@ import os
 import socket
 import threading
 import warnings
+import weakref
 from collections.abc import Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
@@ -26,6 +27,20 @@ H = TypeVar("H", bound="BaseHeld")
 
 # After an exception such as Ctrl-C, `with` waits at most this long for the cluster. The release goes on without it.
 HASTY_RELEASE = 2.0
+
+
+class Block:
+    """The `with` block of a hold. It does not keep the hold from the garbage collector, which releases the lock."""
+
+    def __init__(self, held: BaseHeld, fence: str) -> None:
+        self._held = weakref.ref(held)
+        self.fence = fence
+        self.was_lost = False
+
+    def is_fenced(self) -> bool:
+        """Tasks that the block has started keep the fence of a lost lock, but not that of a released one."""
+        held = self._held()
+        return self.was_lost or (held is not None and not held._is_released)
 
 
 class BaseHeld(Scoped):
@@ -47,20 +62,15 @@ class BaseHeld(Scoped):
         self._call = call
         self._is_released = False
         self._is_abandoned = False
-        self._outer = fence[2].decode()
-        self._was_lost = False
+        self._block = Block(self, fence[2].decode())
 
     def _enter(self: H) -> H:
         """Makes the changes of this thread or task carry the fence, through whichever client."""
-        ENTERED.set((*(held for held in ENTERED.get() if held._fences_block()), self))
+        ENTERED.set((*(block for block in ENTERED.get() if block.is_fenced()), self._block))
         return self
 
     def _exit(self) -> None:
-        ENTERED.set(tuple(held for held in ENTERED.get() if held is not self))
-
-    def _fences_block(self) -> bool:
-        """Tasks that the block has started keep the fence of a lost lock, but not that of a released one."""
-        return not self._is_released or self._was_lost
+        ENTERED.set(tuple(block for block in ENTERED.get() if block is not self._block))
 
     def _keep(self: H) -> H:
         """Not for `with lock`: if a signal interrupts its exit, the garbage collector still releases the lock."""
@@ -70,7 +80,7 @@ class BaseHeld(Scoped):
     def _start_release(self) -> Call[bool] | None:
         if self._is_released:
             return None
-        self._was_lost = not self._call.is_held()
+        self._block.was_lost = not self._call.is_held()
         self._is_released = True
         self._link.holders.pop(self.name, None)
         return self._link.release(self._call.id)
@@ -81,7 +91,7 @@ class BaseHeld(Scoped):
         self._start_release()
 
     def _raise_lost(self) -> NoReturn:
-        self._was_lost = True
+        self._block.was_lost = True
         raise LockLost(
             f"the lock {self.name!r} was lost before its release, so another holder may have run at the same time;"
             " check the work that was not fenced"

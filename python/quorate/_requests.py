@@ -15,13 +15,13 @@ from ._link import Channel, Link
 from ._native import resolve
 
 if TYPE_CHECKING:
-    from ._holds import BaseHeld
+    from ._holds import Block
     from ._native import Call, Scope
 
 S = TypeVar("S", bound="BaseClient")
 
 # The locks whose `with` blocks enclose the running code. A task inherits those of the code that has started it.
-ENTERED: ContextVar[tuple[BaseHeld, ...]] = ContextVar("quorate.entered", default=())
+ENTERED: ContextVar[tuple[Block, ...]] = ContextVar("quorate.entered", default=())
 
 
 class Scoped:
@@ -35,7 +35,7 @@ class Scoped:
         entered = ENTERED.get()
         if not entered or self._scope[4] is None:
             return self._scope
-        return *self._scope[:4], tuple(held._outer for held in entered if held._fences_block())
+        return *self._scope[:4], tuple(block.fence for block in entered if block.is_fenced())
 
 
 class BaseClient(Scoped):
