@@ -388,7 +388,7 @@ fn parse_json(line: &str) -> Result<Step, Failure> {
     let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
     if !object.contains_key("key") {
         let mut step = step(vec![serde_json::from_value(object.into()).map_err(problem)?], false);
-        // Without `else`, a condition that fails refuses the batch, as that of any other line does.
+        // Without `else`, a failed condition refuses the whole batch, as on any other line.
         if let [Op::Txn(txn)] = &mut step.txn.then[..]
             && txn.or_else.is_empty()
         {

@@ -39,7 +39,7 @@ const STOP_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Processes that survive SIGKILL for this long are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A wait for background processes is reported after this time.
+/// How long background processes may delay the release before a message names the cause.
 const BACKGROUND_NOTICE: Duration = Duration::from_secs(3);
 /// The signals that ask a command to end before it has finished.
 const CANCELLATIONS: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];

@@ -174,7 +174,7 @@ fn own_id() -> pid_t {
     std::process::id().cast_signed()
 }
 
-/// Whether `/proc` shows the processes. In that of another PID namespace, the same numbers stand for others.
+/// Whether `/proc` shows the processes. A `/proc` of another PID namespace has other process IDs.
 pub(super) fn has_own_proc() -> bool {
     std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*own_id().to_string())
 }

@@ -150,7 +150,7 @@ pub(super) struct Selected {
     pub(super) revision: Revision,
 }
 
-/// The pages of a selection. They show one state: that of the given revision, or of the first page. For a
+/// The pages of a selection. All pages show the given revision, or else the first page's state. For a
 /// [non-atomic](Client::non_atomic) client, each shard has a moment of its own.
 #[derive(Debug)]
 pub struct Selection {

@@ -1,4 +1,4 @@
-//! Adds fences to the changes of a client: the fence that it was given, and those of the locks under which it runs.
+//! Adds fences to a client's changes: an explicit fence, and the fence of each enclosing lock.
 
 use std::sync::Arc;
 

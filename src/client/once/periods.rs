@@ -22,7 +22,7 @@ const REST_PERCENT: u64 = 35;
 const EARLY_PERCENT: u64 = 90;
 /// The number of consecutive early runs that cannot be explained by daylight saving time or a manual call.
 const EARLY_RUNS: u64 = 3;
-/// A call this many percent of a period after a run began is not just the same line of another machine's crontab.
+/// Calls within this percentage of a period after a run's start count as the same cron entry on other machines.
 const SEPARATE_PERCENT: u64 = 2;
 /// A run is late if more than this percentage of a period has passed since the last one.
 const LATE_PERCENT: u64 = 150;
