@@ -91,7 +91,7 @@ class AsyncHeld(BaseHeld, AsyncKeys):
             self._raise_lost()
 
     async def __aenter__(self) -> AsyncHeld:
-        return self._enter()
+        return self._enter(asyncio.current_task())
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._exit()
@@ -140,7 +140,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
         statement = awaiting_frame()
         held = await self._acquire(current_task(), self._timeout)
         self._entered[held] = statement
-        return held._enter()
+        return held._enter(asyncio.current_task())
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self._leave(current_task(), awaiting_frame()).__aexit__(kind)

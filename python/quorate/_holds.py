@@ -8,39 +8,27 @@ import os
 import socket
 import threading
 import warnings
-import weakref
 from collections.abc import Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Key, Seconds, Unset, Value
+from ._blocks import Block
 from ._errors import Closed, LockLost, LockTimeout
 from ._link import Channel, Link
 from ._records import key_text
-from ._requests import ENTERED, Scoped
+from ._requests import Scoped
 
 if TYPE_CHECKING:
+    from asyncio import Task
+
     from ._native import Acquired, Call, Scope
 
 H = TypeVar("H", bound="BaseHeld")
 
 # After an exception such as Ctrl-C, `with` waits at most this long for the cluster. The release goes on without it.
 HASTY_RELEASE = 2.0
-
-
-class Block:
-    """The `with` block of a hold. It does not keep the hold from the garbage collector, which releases the lock."""
-
-    def __init__(self, held: BaseHeld, fence: str) -> None:
-        self._held = weakref.ref(held)
-        self.fence = fence
-        self.was_lost = False
-
-    def is_fenced(self) -> bool:
-        """Tasks that the block has started keep the fence of a lost lock, but not that of a released one."""
-        held = self._held()
-        return self.was_lost or (held is not None and not held._is_released)
 
 
 class BaseHeld(Scoped):
@@ -64,13 +52,13 @@ class BaseHeld(Scoped):
         self._is_abandoned = False
         self._block = Block(self, fence[2].decode())
 
-    def _enter(self: H) -> H:
+    def _enter(self: H, task: Task[object] | None = None) -> H:
         """Makes the changes of this thread or task carry the fence, through whichever client."""
-        ENTERED.set((*(block for block in ENTERED.get() if block.is_fenced()), self._block))
+        self._block.enter(task)
         return self
 
     def _exit(self) -> None:
-        ENTERED.set(tuple(block for block in ENTERED.get() if block is not self._block))
+        self._block.exit()
 
     def _keep(self: H) -> H:
         """Not for `with lock`: if a signal interrupts its exit, the garbage collector still releases the lock."""
@@ -80,7 +68,7 @@ class BaseHeld(Scoped):
     def _start_release(self) -> Call[bool] | None:
         if self._is_released:
             return None
-        self._block.was_lost = not self._call.is_held()
+        self._block.note_release(was_lost=not self._call.is_held())
         self._is_released = True
         self._link.holders.pop(self.name, None)
         return self._link.release(self._call.id)
@@ -91,7 +79,7 @@ class BaseHeld(Scoped):
         self._start_release()
 
     def _raise_lost(self) -> NoReturn:
-        self._block.was_lost = True
+        self._block.note_release(was_lost=True)
         raise LockLost(
             f"the lock {self.name!r} was lost before its release, so another holder may have run at the same time;"
             " check the work that was not fenced"

@@ -5,23 +5,19 @@ from __future__ import annotations
 import copy
 import os
 from collections.abc import Iterable
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Seconds, Unset
+from ._blocks import fences
 from ._errors import OutcomeUnknown
 from ._link import Channel, Link
 from ._native import resolve
 
 if TYPE_CHECKING:
-    from ._holds import Block
     from ._native import Call, Scope
 
 S = TypeVar("S", bound="BaseClient")
-
-# The locks whose `with` blocks enclose the running code. A task inherits those of the code that has started it.
-ENTERED: ContextVar[tuple[Block, ...]] = ContextVar("quorate.entered", default=())
 
 
 class Scoped:
@@ -32,10 +28,9 @@ class Scoped:
     @property
     def _change_scope(self) -> Scope:
         """The scope of a change, which carries the fences of the enclosing `with` blocks."""
-        entered = ENTERED.get()
-        if not entered or self._scope[4] is None:
+        if self._scope[4] is None or not (entered := fences()):
             return self._scope
-        return *self._scope[:4], tuple(block.fence for block in entered if block.is_fenced())
+        return *self._scope[:4], entered
 
 
 class BaseClient(Scoped):

@@ -2,8 +2,11 @@
 
 import asyncio
 import contextlib
+import multiprocessing
 import sys
 import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -73,6 +76,50 @@ def test_a_task_of_a_block_keeps_only_the_fence_of_a_lost_lock(db: Client, is_lo
             assert (await beside, await within, await put_later()) == (True, not is_lost, True)
 
     asyncio.run(main())
+
+
+def test_a_block_outlives_the_task_that_has_entered_it(db: Client) -> None:
+    async def main() -> None:
+        async with AsyncClient() as client:
+            with pytest.raises(quorate.LockLost, match="before its release"):
+                async with contextlib.AsyncExitStack() as stack:
+                    (held,) = await asyncio.gather(stack.enter_async_context(client.lock("job", ttl=LONG)))
+                    revoke(held)
+                    with pytest.raises(quorate.LockLost, match="under this fence"):
+                        await client.put("k", "late")
+            assert await client.put("k", "after") == 1
+
+    asyncio.run(main())
+
+
+def test_a_lost_block_can_end_in_another_thread(db: Client) -> None:
+    def hold() -> Iterator[quorate.Held]:
+        with db.lock("job", ttl=LONG) as held:
+            yield held
+
+    holding = hold()
+    revoke(next(holding))
+    with ThreadPoolExecutor(1) as pool:
+        assert isinstance(pool.submit(list, holding).exception(), quorate.LockLost)
+    assert db.put("k", "after") == 1
+
+
+def can_put() -> bool:
+    with Client() as client, contextlib.suppress(quorate.LockLost):
+        return bool(client.put("k", "v"))
+    return False
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_forked_pool_keeps_only_the_fence_of_a_lost_lock(db: Client, is_lost: bool) -> None:
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(quorate.LockLost), db.lock("job", ttl=LONG) as held:
+            pool = stack.enter_context(multiprocessing.get_context("fork").Pool(1))
+            assert pool.apply(can_put)
+            if is_lost:
+                revoke(held)
+        assert pool.apply(can_put) != is_lost
 
 
 def test_a_program_below_the_command_carries_its_fence(db: Client) -> None:
