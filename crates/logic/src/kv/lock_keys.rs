@@ -186,6 +186,17 @@ impl LockIndex {
         }
     }
 
+    /// Asserts that the index has exactly the current records of locks among `rows`.
+    pub(super) fn recount(&self, rows: &Tree) {
+        let native = rows.values().filter(|row| is_lock_key(row));
+        let of_etcd = rows.values().filter(|row| !is_lock_key(row) && etcd_lock_of_row(row).is_some());
+        assert!(
+            native.map(Row::digest).eq(self.native.values().map(Row::digest))
+                && of_etcd.map(Row::digest).eq(self.of_etcd.values().map(Row::digest)),
+            "exactly the records of locks must be indexed"
+        );
+    }
+
     pub(super) fn native(&self) -> &Tree {
         &self.native
     }

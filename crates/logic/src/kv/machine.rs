@@ -22,6 +22,7 @@ use super::term::NumberedTerm;
 use super::two_phase::{Transactions, TxnEvent};
 use crate::features;
 use crate::ids::{Index, ShardId};
+use crate::invariants::should_recount;
 use crate::raft::lineage::Lineage;
 
 /// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
@@ -238,6 +239,9 @@ impl Machine {
         debug_assert_eq!(journal.revision(), revision, "the history must end at the revision of the store");
         debug_assert!(oldest <= revision, "the current revision must be readable");
         debug_assert!(journal.floor() <= oldest, "the journal must have all changes after revision {oldest}");
+        if should_recount(self.rows.map().len()) {
+            self.rows.locks().recount(self.rows.map());
+        }
     }
 
     /// Advances to the committed entry at `index`. An entry without a command (a no-op or a membership change) needs

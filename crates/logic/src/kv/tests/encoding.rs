@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::*;
 use crate::clients::ClientName;
 use crate::kv::Successor;
-use crate::kv::op::{LeaseStatus, LoadStatus};
+use crate::kv::op::{Changes, LeaseStatus, LoadStatus};
 use crate::messagepack::from_slice;
 
 pub(in crate::kv) fn check_as_array<T: Serialize + DeserializeOwned + Debug>() {
@@ -37,6 +37,8 @@ fn several_optional_fields_survive_each_format() {
         });
         check_round_trips(500, |value: &T| serde_json::from_value(serde_json::json!(value)));
     }
+    check::<Range>();
+    check::<Changes>();
     check::<Select>();
     check::<Restrictions>();
     check::<LeaseStatus>();
