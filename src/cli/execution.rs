@@ -76,8 +76,8 @@ pub(super) struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// Shows, confirms and executes the plan. Returns the number of changed keys.
-    pub(super) async fn run(&self, plan: &mut Plan) -> Result<u64, Failure> {
+    /// Shows, confirms and executes the plan. Returns what was done.
+    pub(super) async fn run(&self, plan: &mut Plan) -> Result<Tally, Failure> {
         self.show(plan)?;
         self.warnings(plan).iter().for_each(warn);
         if plan.writes() == 0 {
@@ -229,7 +229,7 @@ impl Execution<'_> {
         out.flush()
     }
 
-    fn report(&self, plan: &Plan, tally: &Tally, text: &str) -> Result<u64, Failure> {
+    fn report(&self, plan: &Plan, tally: &Tally, text: &str) -> Result<Tally, Failure> {
         let mut object = self.fields.clone();
         object["selected"]["unmatched"] = unmatched(plan).into();
         object["plan"] = json!(plan.counts);
@@ -260,7 +260,7 @@ impl Execution<'_> {
             ),
         };
         print(self.json, format_args!("{text}{doubt}"), &object)?;
-        Ok(tally.written)
+        Ok(tally.clone())
     }
 }
 

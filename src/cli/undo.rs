@@ -12,7 +12,7 @@ use super::selection::{Keys, SelectionArgs, command_line, gaps_text, words_of};
 use super::text::{counted, option, shell_word};
 use super::times;
 use crate::client::Client;
-use crate::maintenance::undo::{self, Archived, Gap, Plan, Selection, UndoError};
+use crate::maintenance::undo::{self, Archived, Gap, Plan, Selection, Tally, UndoError};
 use crate::node::exit::{self, Failure};
 
 /// The number of authors that a plan names.
@@ -160,8 +160,8 @@ impl Undo<'_> {
             doubts,
             lacks: "the selection has no change of a key",
         };
-        let written = execution.run(&mut plan).await?;
-        self.conclude(&selection, &plan, written).await
+        let tally = execution.run(&mut plan).await?;
+        self.conclude(&selection, &plan, &tally).await
     }
 
     /// Returns a command for the same cluster and the same archive.
@@ -299,7 +299,7 @@ impl Undo<'_> {
     }
 
     /// Returns the exit code, with advice if the plan is probably not what the user meant.
-    async fn conclude(&self, selection: &Selection, plan: &Plan, written: u64) -> Result<u8, Failure> {
+    async fn conclude(&self, selection: &Selection, plan: &Plan, tally: &Tally) -> Result<u8, Failure> {
         let Undo { args, keys, .. } = *self;
         let history = self.verbose_history();
         let is_one = matches!(keys, Keys::One(_));
@@ -325,7 +325,7 @@ impl Undo<'_> {
                 if is_one { "The key had" } else { "The keys that would not change had" }
             ));
         }
-        if is_one && written + plan.counts.same + plan.already_restored == 0 && !args.consent.dry_run {
+        if is_one && tally.written + plan.counts.same + plan.already_restored == 0 && !args.consent.dry_run {
             let before =
                 selection.revisions.iter().next().map(|(shard, it)| format!("{}:{}", shard.0, it.min - 1));
             let before = if self.place.is_some() { Some(time_before(plan)) } else { before };
@@ -337,7 +337,8 @@ impl Undo<'_> {
             );
             return Err(Failure::new(exit::REFUSED, text));
         }
-        let is_complete = plan.gaps.is_empty() && plan.unproven == 0 && plan.other_parts.keys == 0;
+        let is_complete =
+            plan.gaps.is_empty() && plan.unproven == 0 && plan.other_parts.keys == 0 && tally.unchecked == 0;
         Ok(if is_complete { exit::OK } else { exit::INCOMPLETE })
     }
 }

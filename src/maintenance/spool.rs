@@ -32,7 +32,7 @@ pub(crate) struct Spool<T> {
 /// The next item of a run: its key, the start and the end of its encoding, and the end of the run.
 type Head = (Vec<u8>, u64, u64, u64);
 
-/// Reads the items in the order of their keys.
+/// Reads the items in the order of their keys, and those with equal keys in the order in which they were added.
 pub(crate) struct Items<'a, T> {
     spool: &'a mut Spool<T>,
     heads: BinaryHeap<Reverse<Head>>,

@@ -7,6 +7,7 @@
 //! Begin with `Selection` in this file, and then read `plan` and `writer`.
 
 mod archived;
+mod by_key;
 mod coverage;
 mod descent;
 mod parts;

@@ -42,6 +42,9 @@ pub(super) struct Run {
 pub(super) struct Runs {
     /// `None` if only expiries of the key are selected. An expiry is no mistake, so it is never part of a run.
     runs: BTreeMap<Bytes, Option<Box<Run>>>,
+    /// The revisions of the runs that were [moved](Self::move_to) to a plan, and whether any of them writes.
+    planned: Option<Revisions>,
+    has_writes: bool,
 }
 
 /// Whether `change` merely rewrote what `earlier` wrote: the same value with the same lifetime.
@@ -190,11 +193,17 @@ impl Runs {
     }
 
     /// Adds a step for each key to a plan.
-    pub(super) fn plan(self, shard: ShardId, plan: &mut Plan) -> io::Result<()> {
+    pub(super) fn plan(mut self, shard: ShardId, plan: &mut Plan) -> io::Result<()> {
+        self.move_to(plan)?;
         // The revisions must cover every run, even one without net effect, so that a repeated command sees whole runs.
-        let mut all = Revisions { min: Revision::MAX, max: 0 };
+        plan.revisions.extend(self.planned.filter(|_| self.has_writes).map(|all| (shard, all)));
+        Ok(())
+    }
+
+    /// Adds the steps of the keys so far, and forgets them. Only higher keys may follow.
+    pub(super) fn move_to(&mut self, plan: &mut Plan) -> io::Result<()> {
         let earlier_writes = plan.writes();
-        for (key, run) in self.runs {
+        for (key, run) in std::mem::take(&mut self.runs) {
             let Some(run) = run else {
                 plan.add(&Step { key, action: Action::Keep(Kept::Expired), seen: Seen::Modified(0) }, None)?;
                 continue;
@@ -221,11 +230,10 @@ impl Runs {
                 u64::from(action == Action::Keep(Kept::Same) && after.is_none() && !run.ends_lease);
             let seen = after.map_or(Seen::AbsentAt(run.seen), |record| Seen::Modified(record.modified));
             plan.add(&Step { key, action, seen }, after)?;
-            all = Revisions { min: all.min.min(run.revisions.min), max: all.max.max(run.revisions.max) };
+            let all = self.planned.get_or_insert(run.revisions);
+            *all = Revisions { min: all.min.min(run.revisions.min), max: all.max.max(run.revisions.max) };
         }
-        if plan.writes() > earlier_writes {
-            plan.revisions.insert(shard, all);
-        }
+        self.has_writes |= plan.writes() > earlier_writes;
         Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::by_key::{ByKey, Change};
 use super::coverage::Reach;
 use super::parts::Deletions;
 use super::plan::{Plan, Seen, Step};
@@ -111,6 +112,7 @@ pub(crate) async fn from_history(
     let mut deletions = Deletions::default();
     for (shard, readers) in shards {
         let mut runs = Runs::default();
+        let mut by_key = ByKey::new();
         for mut reader in readers {
             if reader.request.revisions.max == 0 {
                 reader.request.revisions.max = ends.get(&shard).copied().unwrap_or(0);
@@ -126,13 +128,26 @@ pub(crate) async fn from_history(
                         deletions.note(&entry);
                     }
                     plan.summary.add(entry.label.as_ref());
-                    runs.add(entry, reader.revision, read_ms);
+                    if is_one_key {
+                        runs.add(entry, reader.revision, read_ms);
+                    } else {
+                        by_key.push(Change { entry, seen: reader.revision, read_ms })?;
+                    }
                 }
                 is_whole = is_one_key && runs.all_follow(page.oldest);
             }
         }
-        for range in &ranges {
-            read_present(&client.with_shard(shard), range, runs.overtaken(range), Run::note_present).await?;
+        let mut chunks = by_key.chunks()?;
+        loop {
+            let had_any = chunks.next(|Change { entry, seen, read_ms }| runs.add(entry, seen, read_ms))?;
+            for range in &ranges {
+                read_present(&client.with_shard(shard), range, runs.overtaken(range), Run::note_present)
+                    .await?;
+            }
+            if !had_any {
+                break;
+            }
+            runs.move_to(&mut plan)?;
         }
         runs.plan(shard, &mut plan)?;
     }
