@@ -94,10 +94,12 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     ///
     /// Deleting a key that does not exist succeeds, unless --version is given.
     ///
-    /// With --prefix, deletes all keys that start with it in one transaction, and prints their number. The keys of the
-    /// cluster itself stay. So do those of the lock NAME, unless the prefix is NAME// or NAME/once. On a terminal, it
-    /// also prints the command that undoes the deletion.
-    /// After a large deletion, it always does, and says for how long the history keeps the deletion.
+    /// With --prefix, deletes all keys that start with it in one transaction, and prints their number. It spares
+    /// the keys of the cluster itself, and those of locks. To make a job due, delete the key NAME/once. To take a lock
+    /// away, use `quorate lease revoke`.
+    ///
+    /// On a terminal, and after a large deletion, it also prints the command that undoes the deletion. For a large
+    /// deletion, it says how long that command will work.
     #[command(after_help = "Examples:
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2

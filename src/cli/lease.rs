@@ -351,6 +351,7 @@ async fn show(client: &Client, lease: LeaseId, prefix: Option<String>, json: boo
         }
         keys => Some(keys?),
     };
+    let is_complete = keys.is_some();
     let mut out = Output::new(json);
     if json {
         let blob = |key: &[u8]| {
@@ -366,7 +367,7 @@ async fn show(client: &Client, lease: LeaseId, prefix: Option<String>, json: boo
             keys.iter().try_for_each(|key| out.line(escape(key, Keep::Nothing)))?;
         }
     }
-    out.finish()
+    out.finish().map(|code| if is_complete { code } else { exit::INCOMPLETE })
 }
 
 const HEADER: [&str; 4] = ["LEASE", "TTL", "LEFT", "OWNER"];

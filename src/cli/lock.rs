@@ -181,6 +181,16 @@ impl Args {
         if self.no_wait || self.wait.is_some_and(|wait| wait.is_zero()) {
             return lock.try_acquire().await?.ok_or_else(|| self.held());
         }
+        if self.limit == 1 && self.wait.is_none() && self.is_held_above(client).await {
+            return Err(Failure::new(
+                exit::REFUSED,
+                format!(
+                    "the lock {} is held by a `quorate lock` above this process, so the wait would never end; locks \
+                     are not reentrant. A daemon that outlives that command must unset QUORATE_FENCE",
+                    self.name_text()
+                ),
+            ));
+        }
         let _progress = Progress::waiting(format!("waiting for the lock {}", self.name_text()));
         if let (Some(once), None) = (once, self.wait) {
             return self.acquire_for_period(lock, once, client).await;
@@ -191,6 +201,17 @@ impl Args {
             Err(ClerkError::Timeout { .. }) if self.wait.is_some() => Err(self.timed_out(client).await),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether this process is known to run below the holder of the lock, which waits for it to end.
+    async fn is_held_above(&self, client: &Client) -> bool {
+        let outer = outer_locks();
+        if outer.is_empty() {
+            return false;
+        }
+        let status = client.with_deadline(LEAVE_TIMEOUT).lock_status(self.name.clone()).await;
+        let Ok(LockStatus { holder: Some(holder), .. }) = status else { return false };
+        outer.iter().any(|lock| (lock.fence.lease(), lock.fence.token) == (Some(holder.lease), holder.token))
     }
 
     /// Finds out why the wait for the lock timed out: the lock may be held, or the cluster may not answer.

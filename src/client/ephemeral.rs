@@ -45,8 +45,8 @@ impl Client {
     /// Puts a key under a lease that the client renews. The key expires `ttl` after the program has died or lost its
     /// connection. While the program runs, it puts a missing key back, with its last value.
     ///
-    /// The key stays ephemeral through each call of this client and its clones, except for a put, and for commands that
-    /// are sent unchanged, as by [`write`](Self::write).
+    /// The key stays ephemeral through each call of this client and its clones, except for a put with another lifetime,
+    /// and for commands that are sent unchanged, as by [`write`](Self::write).
     ///
     /// # Errors
     /// As for [`grant_lease`](Self::grant_lease) and [`put`](Self::put). The key is not kept alive then.

@@ -145,6 +145,17 @@ fn a_lock_is_held_until_the_background_work_of_its_command_ends() {
 }
 
 #[test]
+fn a_command_cannot_wait_for_its_own_lock() {
+    let cluster = Cluster::start(1, "");
+    let program = env!("CARGO_BIN_EXE_quorate");
+    let nested =
+        |inner| cluster.run(&["lock", "job", "--ttl", "60s", "--", program, "lock", inner, "--", "true"]);
+    assert_eq!(nested("other").0, Some(0));
+    let (code, _, error) = nested("job");
+    assert!(code == Some(1) && error.contains("not reentrant"), "{code:?} {error}");
+}
+
+#[test]
 fn only_a_command_that_finishes_may_leave_daemons_behind() {
     let cluster = Cluster::start(1, "");
     let options = ["--ttl", "60s", "--grace", "200ms"];

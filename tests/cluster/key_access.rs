@@ -78,7 +78,7 @@ async fn permissions_cover_nested_transactions_ranges_and_the_keys_of_leases() {
     let authority = cluster.certificates.as_ref().expect("TLS").authority().join("ca.crt");
     let (code, stdout, stderr) = run(show.env("QUORATE_CERTIFICATES", authority).env("QUORATE_TOKEN", token));
     assert!(
-        code == Some(0) && stdout.ends_with("  app\n") && stderr.contains("add --prefix"),
+        code == Some(6) && stdout.ends_with("  app\n") && stderr.contains("add --prefix"),
         "{stdout}{stderr}"
     );
     assert_eq!(user.delete_prefix("app/").await, Ok(2));

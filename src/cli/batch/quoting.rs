@@ -35,6 +35,9 @@ pub(super) fn check(line: &str) -> Result<(), String> {
             '\\' if next.is_some_and(char::is_alphanumeric) => {
                 return Err(format!("the backslash would be dropped; {remedy}"));
             }
+            '\\' if next.is_none() => {
+                return Err(format!("a backslash cannot continue a line; to store it, {remedy}"));
+            }
             '\\' => {
                 rest.next();
                 After::Quoted
@@ -47,10 +50,17 @@ pub(super) fn check(line: &str) -> Result<(), String> {
                 if matches!(after, After::Text(_)) && !is_of_option {
                     return Err(format!("the quote {character} within a word would be dropped; {remedy}"));
                 }
+                let mut escaped = Vec::new();
                 while let Some((_, inner)) = rest.next().filter(|(_, inner)| *inner != character) {
                     if inner == '\\' && character == '"' {
-                        rest.next();
+                        escaped.extend(rest.next().map(|(_, next)| next));
                     }
+                }
+                // A writer who leaves one backslash single does not double the others.
+                if escaped.contains(&'\\') && escaped.iter().any(|next| next.is_alphanumeric()) {
+                    return Err(
+                        "one of two backslashes would be dropped; put the word in single quotes".to_owned()
+                    );
                 }
                 After::Quoted
             }
@@ -66,7 +76,9 @@ mod tests {
 
     #[test]
     fn text_that_would_lose_characters_is_refused() {
-        for value in [r#"{"a":1}"#, r#"["a"]"#, "Issue #12", "#fff", r"C:\temp\new", "rock'n'roll", r"$'a\n'"]
+        let paths = [r"C:\temp\new", r#""\\server\share""#, r"a\"];
+        for value in
+            [r#"{"a":1}"#, r#"["a"]"#, "Issue #12", "#fff", "rock'n'roll", r"$'a\n'"].into_iter().chain(paths)
         {
             assert!(check(&format!("put k {value}")).is_err(), "{value}");
         }
@@ -76,7 +88,7 @@ mod tests {
     fn what_people_and_quoting_programs_write_is_accepted() {
         let quoted =
             [r#"'{"a":1}'"#, r#""{\"a\":1}""#, "'Issue #12'", r"'C:\temp'", r#""C:\temp""#, r#""O'Brien""#];
-        let of_programs = [r"'it'\''s'", r#"'it'"'"'s'"#, r"a\ b", r#"\{\"a\":1\}"#, "''"];
+        let of_programs = [r"'it'\''s'", r#"'it'"'"'s'"#, r"a\ b", r#""C:\\temp""#, r#"\{\"a\":1\}"#, "''"];
         for value in
             quoted.into_iter().chain(of_programs).chain(["v # it's a comment", "a#b", "v --value='a b'"])
         {
