@@ -534,7 +534,9 @@ def check(page):
 
 
 def parse_cursor(text):
-    return {int(shard): int(revision) for shard, revision in (part.split(":") for part in text.split(","))}
+    """Ignores the ID of the cluster that `quorate watch` appends."""
+    parts = text.partition("@")[0].split(",")
+    return {int(shard): int(revision) for shard, revision in (part.split(":") for part in parts)}
 
 
 def print_changes(client, prefix, after, count):

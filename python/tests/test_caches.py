@@ -327,7 +327,7 @@ def test_each_preloaded_worker_follows_through_faults(quorate_cluster: Cluster, 
             stored = write()
             with Client(timeout=PATIENCE) as db:
                 cursor = db.watch(prefix="c/", initial=True).next().cursor
-            for shard, revision in (part.split(":") for part in cursor.split(",")):
+            for shard, revision in (part.split(":") for part in cursor.partition("@")[0].split(",")):
                 run("compact", revision, "--shard", shard)
         finally:
             signal_workers("SIGCONT")

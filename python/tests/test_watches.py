@@ -81,7 +81,7 @@ def test_progress_keeps_the_cursor_of_a_quiet_key_within_the_history(db: Client)
         for _ in range(10):
             db.incr("{a}busy")
         revision = db.get("{a}busy").modified
-        cursor = next(update.cursor for update in watch if update.cursor.endswith(f":{revision}"))
+        cursor = next(update.cursor for update in watch if f":{revision}@" in update.cursor)
     assert command("compact", str(revision), "--shard", cursor.split(":")[0]).returncode == 0
     db.put("{a}quiet", "v")
     assert db.watch("{a}quiet", after=cursor).next().events[0].record.text == "v"

@@ -36,6 +36,21 @@ impl Client {
         }
     }
 
+    /// Returns the ID of the cluster's data, if the node that answers knows it. Call it after a read of that data: the
+    /// client then knows whether it has lost the contact since it last asked.
+    pub(super) async fn data_id(&self) -> Result<Option<u32>, ClerkError> {
+        let gaps = self.runtime.reports.continuity.lock().gaps;
+        let known = *self.runtime.data_id.lock();
+        if let Some((_, id)) = known.filter(|(after, _)| *after == gaps) {
+            return Ok(Some(id));
+        }
+        let AdminReply::Integrity(integrity) = self.admin(None, AdminRequest::Integrity).await? else {
+            return Err(unexpected_response());
+        };
+        *self.runtime.data_id.lock() = integrity.data_id.map(|id| (gaps, id));
+        Ok(integrity.data_id)
+    }
+
     /// Returns how long a node has taken for its requests.
     pub(crate) async fn latencies(&self, node: NodeId) -> Result<Latencies, ClerkError> {
         match self.admin(Some(node), AdminRequest::Latencies).await? {

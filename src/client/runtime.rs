@@ -59,6 +59,8 @@ pub(super) struct ClerkRuntime {
     /// The abandoned leases whose revocation the cluster has not answered yet.
     pub(super) unrevoked: Arc<Mutex<BTreeSet<LeaseId>>>,
     pub(super) reports: Arc<Reports>,
+    /// The ID of the cluster's data, with the number of gaps in the contact after which it was read.
+    pub(super) data_id: Mutex<Option<(u64, u32)>>,
     pub(super) retries: OnceLock<RetryQueues>,
     /// The connections on which watches and locks wait.
     pub(super) lanes: Lanes,
@@ -282,6 +284,7 @@ impl Parts {
             held: Mutex::default(),
             unrevoked: Arc::default(),
             reports,
+            data_id: Mutex::default(),
             retries: OnceLock::new(),
             lanes: Lanes::new(max_in_flight),
             bypass: Weak::new().into(),

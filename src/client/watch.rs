@@ -128,10 +128,15 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
+    /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range, and
+    /// [`HistoryReplaced`](ClerkError::HistoryReplaced) if it is from another cluster.
     pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, ClerkError> {
         let options = self.watched(options.into());
-        let (seats, cursor) = self.prepare_watch(&options).await?;
+        let (seats, now) = self.prepare_watch(&options).await?;
+        let cursor = match &options.after {
+            Some(cursor) => resume(cursor, &now, options.allows_future)?,
+            None => now,
+        };
         Ok(Watch::new(options, cursor).start(&seats))
     }
 
@@ -139,15 +144,11 @@ impl Client {
         WatchOptions { range: self.listed(options.range), ..options }
     }
 
-    /// Returns a watch's seats (its places on the polling connections), and its first position.
+    /// Returns a watch's seats (its places on the polling connections), and the current position.
     async fn prepare_watch(&self, options: &WatchOptions) -> Result<(Vec<Arc<Seat>>, Cursor), ClerkError> {
         let shards = self.shards_of_range(&Op::Range(options.range.clone())).await?;
         let now = self.current_cursor(&options.range, &shards).await?;
-        let cursor = match &options.after {
-            Some(cursor) => resume(cursor, &now, options.allows_future)?,
-            None => now,
-        };
-        Ok((self.take_seats(&shards).await?, cursor))
+        Ok((self.take_seats(&shards).await?, now))
     }
 
     /// Returns the current revision of each shard. This also checks that the range can be watched.
@@ -157,13 +158,19 @@ impl Client {
             let op = Op::Changes(Box::new(Changes::of(range, Revision::MAX)));
             async move { Ok::<_, ClerkError>((shard, client.read(op).await?.revision)) }
         });
-        Ok(try_join_all(asked).await?.into_iter().collect())
+        let mut cursor = Cursor::from_iter(try_join_all(asked).await?);
+        cursor.data_id = self.data_id().await?;
+        Ok(cursor)
     }
 }
 
 /// Returns the positions of `cursor` in the shards of `now`.
 fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, ClerkError> {
+    if cursor.data_id.zip(now.data_id).is_some_and(|(saved, current)| saved != current) {
+        return Err(ClerkError::HistoryReplaced);
+    }
     let mut resumed = Cursor::default();
+    resumed.data_id = now.data_id.or(cursor.data_id);
     for (shard, current) in now.revisions() {
         let (asked, skip) = cursor.position(shard).ok_or_else(|| {
             ClerkError::Invalid(format!(

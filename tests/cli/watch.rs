@@ -19,8 +19,12 @@ async fn watch_prints_changes_resumes_and_runs_a_command() {
     let mut live = command("watch --prefix k/ --initial --count 3");
     let mut live = live.stdout(Stdio::piped()).spawn().expect("it starts");
     let mut lines = BufReader::new(live.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
-    let listing = ["reset".to_owned(), format!("put\t{first}\tk/a\t1"), format!("synced\t1:{first}")];
-    assert_eq!(lines.by_ref().take(3).collect::<Vec<_>>(), listing);
+    let listing = Vec::from_iter(lines.by_ref().take(3));
+    let (_, id) = listing[2].split_once('@').expect("a cursor names its cluster");
+    assert_eq!(
+        listing,
+        ["reset".to_owned(), format!("put\t{first}\tk/a\t1"), format!("synced\t1:{first}@{id}")]
+    );
     write(Op::put("k/b", "two\nlines")).await;
     write(Op::delete_prefix("k/")).await;
     let changes = [
@@ -37,13 +41,17 @@ async fn watch_prints_changes_resumes_and_runs_a_command() {
     let cursors: Vec<_> = events.iter().map(|event| event["cursor"].as_str().map(str::to_owned)).collect();
     assert_eq!(
         (code, cursors),
-        (Some(0), vec![Some(format!("1:{second}")), None, Some(format!("1:{third}"))])
+        (Some(0), vec![Some(format!("1:{second}@{id}")), None, Some(format!("1:{third}@{id}"))])
     );
     assert!(events[1]["type"] == "del" && events[1]["key"] == "k/a" && events[1]["previous"]["value"] == "1");
 
     let mut script = command(&format!("watch k/b --from 1:{second} -- sh -c"));
     let (code, stdout, _) = run(script.arg("cat; echo $QUORATE_CURSOR; exit 42"));
-    assert_eq!((code, stdout), (Some(42), format!("{}\n1:{third}\n", changes[2])));
+    assert_eq!((code, stdout), (Some(42), format!("{}\n1:{third}@{id}\n", changes[2])));
+
+    let foreign = format!("1:{second}@{:08x}", !u32::from_str_radix(id, 16).expect("hexadecimal"));
+    let (code, stdout, stderr) = run(&mut command(&format!("watch k/b --count 1 --from {foreign}")));
+    assert!(code == Some(1) && stdout.is_empty() && stderr.contains("use --initial"), "{code:?} {stderr}");
 
     client.write(Command::Compact { below: third }).await.expect("the revision exists");
     for (from, why) in [(first, "use --initial"), (third + 1, "is in the future")] {

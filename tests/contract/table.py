@@ -38,7 +38,7 @@ class Guarantee(Enum):
     GAP_AFTER_RESTORE = "a backup is restored", "a watch ends with an error, instead of skipping changes"
     OLD_FENCE = "all data is lost", "an old fence is refused, even if a new holder has the same token"
     OLD_LEASE = "all data is lost", "an old process cannot keep the key of a new one alive"
-    GAP_AFTER_WIPE = "all data is lost", "a watch ends with an error, instead of skipping changes", "http", "etcd"
+    GAP_AFTER_WIPE = "all data is lost", "a watch ends with an error, instead of skipping changes", "etcd"
 
     def __init__(self, fault: str, text: str, *not_offered: str) -> None:
         self.fault = fault

@@ -24,6 +24,12 @@ pub fn upgrade_command(line: &mut String) {
     }
 }
 
+/// Cuts the cursors in today's output at the `@`, as the changelog says.
+pub fn cut_cursors(output: &str) -> String {
+    let cursor = regex::Regex::new(r"(\d:\d+(\+\d+)?)@[0-9a-f]{8}\b").expect("it is valid");
+    cursor.replace_all(output, "$1").into_owned()
+}
+
 /// Removes the fields that releases up to 0.8.0 have added to their output for older programs.
 pub fn remove_old_fields(line: &mut String) {
     let Ok(recorded) = serde_json::from_str::<Value>(line) else { return };

@@ -19,7 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
-use crate::breaks::{remove_old_fields, upgrade_command};
+use crate::breaks::{cut_cursors, remove_old_fields, upgrade_command};
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
@@ -293,7 +293,7 @@ impl<'a> Replay<'a> {
             let checked = outcome.map_err(|error| error.to_string()).and_then(|outcome| {
                 let Outcome { code, output, errors } = outcome;
                 let compared = if code == step.code {
-                    step.compare.check(&step.output, &output)
+                    step.compare.check(&step.output, &cut_cursors(&output))
                 } else {
                     Err(format!("the code was {} and is {code}", step.code))
                 };

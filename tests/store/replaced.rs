@@ -75,6 +75,42 @@ fn watches_notice_a_new_cluster_whether_or_not_it_has_reached_their_revision() {
 }
 
 #[test]
+fn a_saved_cursor_outlasts_a_replaced_disk_but_not_its_cluster() {
+    simulate(async || {
+        let cluster = Cluster::start(ClusterOptions::new(2, 3));
+        let old = cluster.client("old", |_| {}).await.unwrap();
+        old.put("k/old", "").await.unwrap();
+        let all = || WatchOptions::prefix("k/");
+        let watch = old.watch(all()).await.unwrap();
+        let mut listing = old.list_and_watch(all()).await.unwrap();
+        while listing.next().await != Some(Ok(Update::Synced)) {}
+        assert_eq!(listing.cursor(), Some(watch.cursor()));
+        let saved = watch.cursor().to_string();
+        let resumed = || all().after(saved.parse().unwrap());
+
+        cluster.crash(NodeId(1));
+        cluster.machine(NodeId(1)).wipe();
+        cluster.start_node(NodeId(1));
+        sleep(MINUTE).await;
+        let later = cluster.client("later", |_| {}).await.unwrap();
+        assert_eq!(later.watch(resumed()).await.unwrap().cursor().to_string(), saved);
+
+        wipe(&cluster).await;
+        let new = cluster.client("new", |_| {}).await.unwrap();
+        for _ in 0..10 {
+            new.put("k/new", "").await.unwrap();
+        }
+        for client in [old, new] {
+            assert_eq!(client.watch(resumed()).await.err(), Some(Error::HistoryReplaced));
+            let mut listing = client.list_and_watch(resumed()).await.unwrap();
+            assert_eq!(listing.next().await, Some(Ok(Update::Reset)));
+            while listing.next().await != Some(Ok(Update::Synced)) {}
+            assert!(client.watch(all().after(listing.cursor().unwrap().clone())).await.is_ok());
+        }
+    });
+}
+
+#[test]
 fn a_watch_takes_no_change_from_the_first_node_of_a_new_cluster() {
     simulate(async || {
         let cluster = Cluster::start(ClusterOptions::new(2, 3));

@@ -106,8 +106,8 @@ pub enum ClerkError {
         /// The revision of the shard.
         current: Revision,
     },
-    /// The cluster was emptied or has gone back in time, so the position of a watch refers to other data. Read the
-    /// current keys, and continue from their revision.
+    /// The position of a watch refers to other data: it is from another cluster, or this one was emptied or has gone
+    /// back in time. Read the current keys, and continue from their revision.
     #[error("the data of the cluster was replaced since the watch began")]
     HistoryReplaced,
     /// A lease with the chosen ID exists.

@@ -55,6 +55,9 @@ pub struct Integrity {
     /// The highest feature level that an operator allows the cluster to reach.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_level: Option<Level>,
+    /// The ID of the cluster's data, if this node knows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_id: Option<u32>,
 }
 
 impl Integrity {

@@ -102,6 +102,7 @@ impl Follower {
                 next = page.rest;
             }
         }
+        cursor.data_id = self.client.data_id().await?;
         seats.iter().try_for_each(|seat| check_continuity(seat))?;
         let changes = self.shared.copy.read().changes_to(&keys);
         self.shared.update(|copy| copy.restart(keys, &changes, cursor, asked));

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 
-use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
+use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass, resume};
 use crate::client::Client;
 use crate::client::select::Selected;
 use crate::logic::clerk_error::ClerkError;
@@ -56,7 +56,7 @@ pub(in crate::client) fn apply_events(events: Vec<Event>, keys: &mut BTreeMap<By
 
 impl Client {
     /// Lists keys and continues with their changes, without a gap or an overlap. With a cursor in the options, it lists
-    /// them only if the history no longer has that position.
+    /// them only if the history no longer has that position, or the cursor is from another cluster.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> Result<(), quorate::Error> {
@@ -75,10 +75,10 @@ impl Client {
     /// As for [`watch`](Self::watch).
     pub async fn list_and_watch(&self, options: impl Into<WatchOptions>) -> Result<ListAndWatch, ClerkError> {
         let options = self.watched(options.into());
-        let (seats, cursor) = self.prepare_watch(&options).await?;
-        let state = match options.after {
-            Some(_) => State::Watching(Box::new(Watch::new(options.clone(), cursor).start(&seats))),
-            None => State::Starting,
+        let (seats, now) = self.prepare_watch(&options).await?;
+        let state = match options.after.as_ref().map(|cursor| resume(cursor, &now, options.allows_future)) {
+            None | Some(Err(ClerkError::HistoryReplaced)) => State::Starting,
+            Some(cursor) => State::Watching(Box::new(Watch::new(options.clone(), cursor?).start(&seats))),
         };
         Ok(ListAndWatch { options, seats, state, oldest: None })
     }
@@ -95,6 +95,9 @@ pub struct ListAndWatch {
     oldest: Option<(ShardId, Revision)>,
 }
 
+/// Some keys of a listing, and the ID of the data that they are from.
+type Page = (Selected, Option<u32>);
+
 enum State {
     Starting,
     Listing {
@@ -102,7 +105,7 @@ enum State {
         cursor: Cursor,
         /// The position of the current shard in `seats`.
         seat: usize,
-        page: Running<Result<Selected, ClerkError>>,
+        page: Running<Result<Page, ClerkError>>,
     },
     Listed(Cursor),
     Watching(Box<Watch>),
@@ -148,7 +151,8 @@ impl ListAndWatch {
                 Some(Update::Reset)
             }
             State::Listing { cursor, seat, page } => {
-                let Selected { records, at, rest, .. } = ready!(page.as_mut().poll(context))?;
+                let (Selected { records, at, rest, .. }, data_id) = ready!(page.as_mut().poll(context))?;
+                cursor.data_id = data_id;
                 cursor.set(self.seats[*seat].shard, at, 0);
                 let cursor = std::mem::take(cursor);
                 let seat = *seat + usize::from(rest.is_none());
@@ -172,11 +176,12 @@ impl ListAndWatch {
 
 /// Repeats the read of a page until it has an answer from a replica that has reached the revision `oldest`, or an error
 /// that will not pass.
-async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selected, ClerkError> {
+async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Page, ClerkError> {
     loop {
-        let selected = seat.client.select_once(&select).await;
+        let selected = async { Ok((seat.client.select_once(&select).await?, seat.client.data_id().await?)) };
+        let selected: Result<Page, ClerkError> = selected.await;
         let is_behind = match &selected {
-            Ok(reply) => reply.revision < oldest,
+            Ok((reply, _)) => reply.revision < oldest,
             Err(error) => matches!(error, ClerkError::FutureRevision { .. }),
         };
         if seat.is_replaced() || (is_behind && seat.has_gap() && !seat.client.reads_stale()) {
@@ -186,7 +191,7 @@ async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selec
             // With stale reads, the next page may be read from a replica that has not reached the first one.
             Err(error) if may_pass(&error) || matches!(error, ClerkError::FutureRevision { .. }) => {}
             // The other replicas could not continue from there, so the listing would begin again and again.
-            Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {}
+            Ok((reply, _)) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {}
             outcome => return outcome,
         }
         tokio::time::sleep(RETRY_DELAY).await;
