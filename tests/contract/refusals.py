@@ -38,7 +38,7 @@ NO_HISTORY = {
     "watch with initial=True, which lists the keys again; progress= keeps a saved cursor current",
     "commands": f"1 quorate: ({REPLACED}|{COMPACTED}); "
     "use --initial to start over from the current keys(, or raise history.max_bytes)?",
-    "http": f"410 {COMPACTED}; start over with initial=true, and without a cursor",
+    "http": f"410 {REPLACED}; start over with initial=true, and without a cursor",
     "etcd": "compacted",
 }
 
