@@ -23,7 +23,7 @@ class Programs:
 
     @staticmethod
     def install(context: Context) -> "Programs":
-        python = context.python_with("patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13")
+        python = context.python_with("patroni[etcd3]==5.0.0", "psycopg2-binary==2.9.13")
         return Programs(context.conda("postgresql", "postgresql=17"), python)
 
 
