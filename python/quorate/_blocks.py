@@ -63,7 +63,7 @@ class Block:
         ENTERED.set(tuple(block for block in ENTERED.get() if block is not self))
 
     def _orphan(self, _: object) -> None:
-        # The result of the task refers to the hold.
+        # The task's result may refer to the hold, which would keep the garbage collector from releasing the lock.
         self._task = None
         if not self._has_ended:
             self._set_orphans(self)
@@ -74,7 +74,7 @@ class Block:
             ORPHANS[self._thread] = blocks
 
     def _is_fenced(self) -> bool:
-        """What the block has started keeps the fence of a lost lock, but not that of a released one."""
+        """Tasks and processes that the block starts keep the fence until the lock is released without a loss."""
         if self._has_ended and self._origin:
             # A generator can end its block in another thread or task than the one that has entered it.
             with contextlib.suppress(ValueError, RuntimeError):
@@ -97,7 +97,7 @@ def fences() -> tuple[str, ...]:
 
 
 def share_with_child() -> None:
-    """A pool of processes that a block has started outlives the block."""
+    """Lets a forked child learn of the release, because a process pool can outlive the block."""
     for block in enclosing():
         block._is_done = block._is_done or mmap.mmap(-1, 1)
 

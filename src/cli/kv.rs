@@ -94,12 +94,12 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     ///
     /// Deleting a key that does not exist succeeds, unless --version is given.
     ///
-    /// With --prefix, deletes all keys that start with it in one transaction, and prints their number. It spares
-    /// the keys of the cluster itself, and those of locks. To make a job due, delete the key NAME/once. To take a lock
-    /// away, use `quorate lease revoke`.
+    /// With --prefix, deletes all keys that start with it in one transaction, and prints their number. The
+    /// cluster's own keys and the keys of locks are not deleted. To make a --once-per job due, delete the key
+    /// NAME/once. To release a lock by force, use `quorate lease revoke`.
     ///
-    /// On a terminal, and after a large deletion, it also prints the command that undoes the deletion. For a large
-    /// deletion, it says how long that command will work.
+    /// On a terminal, and after a large deletion, the output also has the command that undoes the deletion. For a large
+    /// deletion, the output says how long that command will work.
     #[command(after_help = "Examples:
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2

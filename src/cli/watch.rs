@@ -57,7 +57,7 @@ pub(super) struct Args {
     /// Begin after this position instead of now
     #[arg(long, value_name = "CURSOR")]
     from: Option<Cursor>,
-    /// List the current keys first; with --from, only if the history no longer has the cursor
+    /// List the current keys first; with --from, only if the cursor is too old or from another cluster
     #[arg(long)]
     initial: bool,
     /// Add the record before each change to the JSON output

@@ -36,8 +36,8 @@ impl Client {
         }
     }
 
-    /// Returns the ID of the cluster's data, if the node that answers knows it. Call it after a read of that data: the
-    /// client then knows whether it has lost the contact since it last asked.
+    /// Returns the ID of the cluster's data, if the answering node knows it. The ID is cached until all connections are
+    /// lost. Call this after a read, because only a new connection reveals that the cached ID is outdated.
     pub(super) async fn data_id(&self) -> Result<Option<u32>, ClerkError> {
         let gaps = self.runtime.reports.continuity.lock().gaps;
         let known = *self.runtime.data_id.lock();

@@ -149,8 +149,8 @@ impl Catalog {
         self.heals.get(node).map_or(member.store, |heals| heals.first_store)
     }
 
-    /// Returns the random number that tells this cluster from an empty one with the same name and addresses. There is
-    /// none until the first node has started, and while a node may be unable to parse a cursor with it.
+    /// Returns the random number that tells this cluster from an empty one with the same name and addresses. Returns
+    /// `None` until the first node has started, and at levels whose nodes cannot parse a cursor with an ID.
     pub fn data_id(&self, map: &ClusterMap) -> Option<u32> {
         let store = self.first_store(map);
         (store != 0 && !self.is_awaited && map.level >= NAMED_CURSORS).then_some(store as u32)
