@@ -631,7 +631,8 @@ fn is_loaded(reader: &Reader<'_>, options: &Options) -> Result<bool, BackupError
 async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, BackupError> {
     let map = client.await_cluster().await?;
     // In the other cases, `prepare` finds the keys before anything is written.
-    if let Some(status) = client.load_statuses().await?.into_iter().find(load::is_occupied)
+    let statuses = load::statuses_to_fill(client, (1..=map.shards).map(ShardId)).await?;
+    if let Some(status) = statuses.into_iter().find(load::is_occupied)
         && !is_restoring(client).await
     {
         return Err(has_data(&map.cluster, &status.first_key));

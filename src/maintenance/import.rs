@@ -122,7 +122,7 @@ pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Fai
         return Err(Failure::usage(text));
     }
     let keys = Keyspace::new(port, Sharding::new(map.shards));
-    let status = client.load_status(keys.shard).await?;
+    let status = load::statuses_to_fill(client, [keys.shard]).await?.remove(0);
     if load::is_occupied(&status) {
         let cluster = map.cluster;
         let key = quoted(&status.first_key);

@@ -40,6 +40,25 @@ pub(super) fn is_occupied(status: &LoadStatus) -> bool {
     status.has_keys && !status.closed
 }
 
+/// Returns the status of each of these shards, without the keys that an acknowledged transaction has deleted. A shard
+/// may apply its part of that later, and only a read of a key waits for it.
+pub(super) async fn statuses_to_fill(
+    client: &Client,
+    shards: impl IntoIterator<Item = ShardId>,
+) -> Result<Vec<LoadStatus>, ClerkError> {
+    let status = async |shard| loop {
+        let status = client.load_status(shard).await?;
+        if !is_occupied(&status) || client.with_shard(shard).get(status.first_key.clone()).await != Ok(None) {
+            return Ok(status);
+        }
+        // An expired key stays in the status until the shard removes it.
+        if client.load_status(shard).await?.first_key == status.first_key {
+            return Ok(status);
+        }
+    };
+    try_join_all(shards.into_iter().map(status)).await
+}
+
 /// Opens the shards of the loaders above the revision `after`, and returns their revisions. Turns logins on first if
 /// the source `has_logins`.
 pub(super) async fn open(

@@ -38,7 +38,7 @@ impl Shards {
         let map = client.await_cluster().await?;
         let sharding = Sharding::new(map.shards);
         let wanted: Vec<ShardId> = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
-        let statuses = try_join_all(wanted.iter().map(|shard| client.load_status(*shard))).await?;
+        let statuses = load::statuses_to_fill(client, wanted.iter().copied()).await?;
         let is_repeated = statuses.iter().any(|status| status.closed && status.backup == id);
         let had_other_load = statuses.iter().any(|status| status.closed && ![0, id].contains(&status.backup));
         let mut filled = BTreeSet::new();

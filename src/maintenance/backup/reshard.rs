@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::kv::op::{LoadStatus, Revision};
 use crate::logic::kv::{Sharding, Succession, Successor, quoted};
-use crate::maintenance::load::{Summary, is_occupied};
+use crate::maintenance::load::{Summary, is_occupied, statuses_to_fill};
 use crate::maintenance::plan::{Plan, etcd_ports, replicas};
 use crate::maintenance::revisions::Calendar;
 use crate::messages::backup::Part;
@@ -176,7 +176,7 @@ impl Reshard<'_> {
             ));
         }
         let old_loads = self.old.load_statuses().await?;
-        let new_loads = self.new.load_statuses().await?;
+        let new_loads = statuses_to_fill(self.new, Sharding::new(new.shards).all()).await?;
         let successors: Vec<&Successor> = old_loads.iter().flat_map(|load| &load.successor).collect();
         if let Some(successor) = successors.first() {
             self.check_repetition(successor, &new, &new_loads)?;

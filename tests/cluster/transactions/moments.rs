@@ -102,6 +102,20 @@ async fn a_listing_has_a_transaction_that_a_participant_has_not_applied_yet() {
     assert_eq!(cluster.run(&["range", "--timeout", "60s"]).1.lines().count(), 2);
 }
 
+#[tokio::test]
+async fn a_restore_follows_a_deletion_that_a_participant_has_not_applied_yet() {
+    let (_cluster, client) = start(2, &[1, 2], CONFIG).await;
+    client.batch(incr_all(&keys_of::<2>("k"))).await.expect("it commits");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mut out = Target::Stream(Box::new(file.reopen().expect("it exists")));
+    backup::save(&client, &mut out, &|_, _| {}).await.expect("it is saved");
+    for node in [NodeId(1), NodeId(2)] {
+        client.chaos(node, Chaos::DiskDelay { ms: 200 }).await.expect("faults are enabled");
+    }
+    client.delete_range(Range::default()).await.expect("they are deleted");
+    assert_eq!(backup::restore(&client, file, &|_| {}).await.expect("it is restored"), 2);
+}
+
 /// Saves a backup, and runs `disturb` when its first part is written.
 async fn save(client: &Client, mut out: Target, disturb: impl AsyncFn() + Sync) -> Result<u64, BackupError> {
     let has_begun = Cell::new(false);
