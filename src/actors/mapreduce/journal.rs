@@ -42,6 +42,9 @@ pub const MIN_STORE_LIMITS: [(&str, i64); 4] = [
 /// The maximum number of pieces of a plan. A plan must fit into a frame and into memory.
 const MAX_PIECES: usize = 32;
 
+/// What overwrites the values of a job's environment.
+const ERASED: u8 = b'*';
+
 /// A job in the store.
 #[derive(Clone, Debug)]
 pub struct StoredJob {
@@ -220,6 +223,26 @@ impl Journal {
         Ok(())
     }
 
+    /// Overwrites the values of the environment in the stored plan of a job. They keep their lengths, so that only
+    /// their own pieces change, and an interruption leaves a plan that can be read.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create).
+    pub async fn erase_environment(&self, job: JobId, plan: &Plan) -> Result<(), StoreError> {
+        let pieces = self.store.scan(Range::prefix(job_key(job, "plan/"))).await?;
+        let mut bytes: Vec<u8> = pieces.iter().flat_map(|piece| piece.value.iter().copied()).collect();
+        erase(&mut bytes, &plan.setup.job.environment);
+        let mut rest = Bytes::from(bytes);
+        let changed = pieces.into_iter().filter_map(|piece| {
+            let value = rest.split_to(piece.value.len());
+            (value != piece.value).then(|| Op::put(piece.key, value))
+        });
+        for batch in Vec::from_iter(changed).chunks(PIECES_PER_BATCH) {
+            self.write(batch.to_vec()).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes a job. The header is deleted first, so that the job never exists in part.
     ///
     /// # Errors
@@ -274,6 +297,23 @@ impl Journal {
     /// Executes the operations, unless another coordinator has become active.
     async fn write(&self, ops: Vec<Op>) -> Result<(), StoreError> {
         self.store.change((coordinator_key(), self.token), ops).await
+    }
+}
+
+/// Whether the environment of a job has values that are not [erased](Journal::erase_environment).
+pub fn has_environment(plan: &Plan) -> bool {
+    plan.setup.job.environment.iter().any(|(_, value)| value.bytes().any(|byte| byte != ERASED))
+}
+
+/// Overwrites the values of these variables in an encoded plan, which has them in the same order.
+fn erase(mut plan: &mut [u8], environment: &[(String, String)]) {
+    for variable in environment {
+        let encoded = encode(variable);
+        if let Some(start) = memchr::memmem::find(plan, &encoded) {
+            let (done, rest) = plan.split_at_mut(start + encoded.len());
+            done[start + encoded.len() - variable.1.len()..].fill(ERASED);
+            plan = rest;
+        }
     }
 }
 

@@ -151,8 +151,8 @@ pub(super) struct Args {
     #[arg(long, conflicts_with = "partition_fields", help_heading = COMMANDS)]
     total_order: bool,
     /// Set an environment variable for the commands. AWS_*, GOOGLE_* and AZURE_* also apply to the objects that the job
-    /// reads and writes. Can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable, help_heading = COMMANDS)]
+    /// reads and writes. NAME alone passes on your own variable, so that `ps` does not show a secret. Can be repeated
+    #[arg(long, value_name = "NAME[=VALUE]", value_parser = parse_variable, help_heading = COMMANDS)]
     env: Vec<(String, String)>,
 
     /// Sort keys by these fields, like `sort -k`: 1,1 is the first field, 2,2nr the second as a number in descending
@@ -474,7 +474,10 @@ pub(super) fn absolute(path: &str) -> Result<String, Failure> {
 fn parse_variable(text: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
-        _ => Err(Failure::usage(format!("{text:?} is not NAME=VALUE"))),
+        None if let Ok(value) = std::env::var(text) => Ok((text.into(), value)),
+        _ => Err(Failure::usage(format!(
+            "{text:?} is not NAME=VALUE, and not the name of an exported variable"
+        ))),
     }
 }
 

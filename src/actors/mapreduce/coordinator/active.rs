@@ -15,7 +15,7 @@ use super::{CoordinatorSpec, PendingRequest};
 use crate::actors::common::caller::Caller;
 use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
-    History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
+    History, JobHeader, Journal, StoredJob, Unreadable, check_counts, has_environment, pieces, plan_bytes,
 };
 use crate::logic::features::OLDEST;
 use crate::logic::kv::op::KvError;
@@ -38,6 +38,8 @@ const MAX_ENDED_BYTES: usize = 64 << 20;
 const MAX_RUNNING: usize = 1000;
 /// The time after which the coordinator tries again to write records that the store has refused.
 const PAUSE: Duration = Duration::from_secs(3);
+/// The same for the erasure of an environment, which holds up no job.
+const ERASURE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The active coordinator.
 pub(super) struct ActiveCoordinator {
@@ -71,6 +73,8 @@ pub(super) struct JobEntry {
     /// `None`: the job is unreadable.
     pub(super) plan: Option<Arc<Plan>>,
     pub(super) history: History,
+    /// While the store has the values of its environment: the earliest time to erase them, once the job has ended.
+    erase_at: Option<Duration>,
 }
 
 impl JobEntry {
@@ -108,12 +112,15 @@ pub(super) struct Writes {
     removals: Vec<JobId>,
     /// Uploads of shipped files to delete.
     uploads: Vec<u64>,
+    /// Ended jobs whose environment is to be erased.
+    erasures: Vec<(JobId, Arc<Plan>)>,
 }
 
 /// The changes that were persisted.
 pub(super) struct Written {
     jobs: Vec<NewJob>,
     records: Vec<(JobId, History)>,
+    erased: Vec<JobId>,
 }
 
 /// The locations of all map outputs of the jobs whose reducers can start.
@@ -136,7 +143,16 @@ impl Writes {
         for upload in self.uploads {
             journal.remove_upload(upload).await?;
         }
-        Ok(Written { jobs: self.jobs, records })
+        let mut erased = Vec::new();
+        for (job, plan) in self.erasures {
+            match journal.erase_environment(job, &plan).await {
+                Ok(()) => erased.push(job),
+                // The store is full or read-only.
+                Err(StoreError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Written { jobs: self.jobs, records, erased })
     }
 }
 
@@ -187,7 +203,8 @@ impl ActiveCoordinator {
         if let Some(plan) = &plan {
             self.core.set_plan(job, plan.clone(), OLDEST);
         }
-        self.jobs.insert(job, JobEntry { head, plan, history });
+        let erase_at = plan.as_deref().is_some_and(has_environment).then_some(now);
+        self.jobs.insert(job, JobEntry { head, plan, history, erase_at });
     }
 
     pub(super) fn token(&self) -> u64 {
@@ -245,12 +262,18 @@ impl ActiveCoordinator {
         }
         let uploads = self.take_unneeded_uploads(now);
         let removals = self.remove_old_jobs(&records);
-        if records.is_empty() && jobs.is_empty() && removals.is_empty() && uploads.is_empty() {
+        let erasures = self.take_erasures(now);
+        if records.is_empty()
+            && jobs.is_empty()
+            && removals.is_empty()
+            && uploads.is_empty()
+            && erasures.is_empty()
+        {
             self.respond(now);
             return None;
         }
         self.writing = true;
-        Some(Writes { jobs, records: self.group_by_job(records, wall), removals, uploads })
+        Some(Writes { jobs, records: self.group_by_job(records, wall), removals, uploads, erasures })
     }
 
     /// Returns whether a request repeats the submission of an existing job.
@@ -275,6 +298,9 @@ impl ActiveCoordinator {
             if let Some(entry) = self.jobs.get_mut(&job) {
                 entry.history.extend(new);
             }
+        }
+        for job in written.erased {
+            self.jobs.entry(job).and_modify(|entry| entry.erase_at = None);
         }
         self.respond(now);
         for NewJob { job, head, plan, callers, .. } in written.jobs {
@@ -358,6 +384,18 @@ impl ActiveCoordinator {
             self.jobs.remove(job);
         }
         old
+    }
+
+    /// Returns the ended jobs whose environment is still in the store. It may contain the keys of a bucket.
+    fn take_erasures(&mut self, now: Duration) -> Vec<(JobId, Arc<Plan>)> {
+        let due = self.jobs.iter_mut().filter(|(job, entry)| {
+            entry.erase_at.is_some_and(|at| at <= now) && self.core.has_ended(**job) == Some(true)
+        });
+        due.filter_map(|(job, entry)| {
+            entry.erase_at = Some(now + ERASURE_PAUSE);
+            Some((*job, entry.plan.clone()?))
+        })
+        .collect()
     }
 
     fn take_unneeded_uploads(&mut self, now: Duration) -> Vec<u64> {
