@@ -97,3 +97,13 @@ fn output_is_collected_from_a_node_whose_own_address_cannot_be_reached() {
     node.wait().expect("it ends");
     assert_eq!(output, "a\t2\n", "{errors}");
 }
+
+#[test]
+fn no_unit_has_a_tmp_that_vanishes() {
+    for unit in ["quorate", "quorate-archive", "quorate-backup", "quorate-etcd"] {
+        let text =
+            std::fs::read_to_string(project_file(&format!("contrib/{unit}.service"))).expect("it exists");
+        let is_private = |line: &str| line.starts_with("PrivateTmp") || line.starts_with("DynamicUser");
+        assert!(!text.lines().any(is_private), "{unit}");
+    }
+}
