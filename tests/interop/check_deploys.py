@@ -1,5 +1,6 @@
 """Makes mistaken and correct upgrades of the chart, while an application keeps writing."""
 
+import base64
 import json
 import re
 import textwrap
@@ -159,8 +160,29 @@ def change_users(release: Release) -> None:
     before = state()
     release.upgrade("size=3")
     expect(state(), before, "the state after a repetition")
+    check_rollback_of_tokens(release)
     release.upgrade("users.other=false")
     expect(users().keys(), {"admin", "manual", "shop"}, "the users")
+
+
+def check_rollback_of_tokens(release: Release) -> None:
+    """A rollback revives neither a replaced token nor that of a removed user."""
+
+    def token() -> str:
+        return base64.b64decode(release.pods.objects("secrets")["db-user-other"]["data"]["token"]).decode()
+
+    def works(token: str) -> bool:
+        variables = ["env", f"QUORATE_TOKEN={token}", "QUORATE_CERTIFICATES=/etc/quorate/certificates/ca.crt"]
+        return attempt("exec", release.pods.network.id("db-1"), *variables, "quorate", "user", "list").returncode == 0
+
+    for removes in (False, True):
+        leaked = token()
+        expect(works(leaked), True, "the token before its replacement")
+        if not removes:
+            release.operate(["kubectl", "delete", "secret", "db-user-other"])
+        release.upgrade("users.other=false" if removes else "size=3")
+        release.helm("rollback", "--wait", "--wait-for-jobs")
+        expect((works(leaked), works(token())), (False, True), "the old and the new token after a rollback")
 
 
 def run(context: Context) -> str:
