@@ -228,10 +228,10 @@ class Connection:
 
 
 def log_in(address, cluster, tls, token):
-    """Opens a connection. Without TLS, anyone on the network can read the token, so it is sent only if it is needed."""
+    """Opens a connection. Without TLS, a first one keeps the token from reaching a node with TLS in clear."""
     if token and not tls:
         try:
-            return Connection(address, cluster)
+            Connection(address, cluster).close()
         except NeedsToken:
             pass
     return Connection(address, cluster, tls, token)

@@ -115,37 +115,6 @@ class Browser:
             self.driver.kill()
 
 
-def check_keys(cluster: Cluster, browser: Browser) -> None:
-    """The keys with a prefix follow their changes, and are shown as text."""
-
-    def show(prefix: str) -> None:
-        browser.run(f"document.getElementById('prefix').value = {json.dumps(prefix)}")
-        browser.run("document.getElementById('list').click()")
-
-    def rows() -> list[list[str]]:
-        cells = "row => [...row.cells].slice(0, 2).map(cell => cell.textContent)"
-        found: list[list[str]] = browser.run(f"[...document.querySelectorAll('#keys tbody tr')].map({cells})")
-        return found
-
-    assert not rows(), "keys are shown only on request"
-    show("")
-    wait_for("the page shows all keys", lambda: ["ready", "yes"] in rows())
-    assert not [key for key, _ in rows() if key.startswith("_quorate/")], rows()
-    show("é/")
-    wait_for("the page shows no keys", lambda: "No keys" in browser.run("document.getElementById('keys').innerText"))
-    markup = "<img src=x onerror=alert(1)>"
-    cluster.run("put", f"é/{markup}", "<b>bold</b>")
-    wait_for("the page shows the new key", lambda: rows() == [[f"é/{markup}", "<b>bold</b>"]])
-    assert not browser.run("document.querySelector('#keys img, #keys b')")
-    cluster.run("put", f"é/{markup}", "changed")
-    wait_for("the page shows the new value", lambda: rows() == [[f"é/{markup}", "changed"]])
-    cluster.run("del", "--prefix", "é/")
-    wait_for("the page drops the key", lambda: not rows())
-    show("config/")
-    cluster.run("batch", input=b"put config/color blue\nput config/motd 'Back at noon' --ttl 1h\nincr config/epoch")
-    wait_for("the page shows the settings", lambda: len(rows()) == 3)
-
-
 def check_traffic(cluster: Cluster) -> None:
     """Every node counts the requests of the whole cluster, although only the leader executes them."""
 
@@ -305,7 +274,6 @@ def check_page(cluster, screenshots):
             wait_for("the page shows the actors", lambda: browser.run("document.querySelectorAll('.tree li').length") > 10)
             leases = "[...document.querySelectorAll('#clients tbody tr')].map(row => row.cells[9].textContent)"
             wait_for("the page shows who holds the lease of the lock", lambda: "1" in browser.run(leases))
-            check_keys(cluster, browser)
             lines = "[...document.querySelectorAll('#charts path:not(.failures)')].filter(path => path.getBBox().height).length"
             wait_for("the charts show the load", lambda: browser.run(lines) == 6)
             overflow = browser.run("document.documentElement.scrollWidth - window.innerWidth")

@@ -42,9 +42,10 @@ pub fn resolve(
 ) -> PyResult<(Settings, Option<PathBuf>)> {
     let of_environment =
         || std::env::var(environment::ENDPOINTS_VARIABLE).ok().filter(|list| !list.is_empty());
-    let endpoints = environment::endpoints(endpoints.or_else(of_environment).as_deref()).map_err(invalid)?;
     let certificates =
         certificates.or_else(environment::certificates).filter(|path| !path.as_os_str().is_empty());
+    let list = endpoints.or_else(of_environment);
+    let endpoints = environment::endpoints(list.as_deref(), certificates.is_some()).map_err(invalid)?;
     // A daemon changes its directory before it connects.
     let certificates = certificates.map(std::path::absolute).transpose()?;
     let login = login.map(|(user, password)| Token::of_password(&user, &password));

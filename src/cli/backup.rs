@@ -18,6 +18,7 @@ mod names;
 #[cfg(feature = "object-store")]
 mod objects;
 mod reading;
+mod revocations;
 mod save;
 mod source;
 mod spared;
@@ -100,8 +101,11 @@ pub(super) enum Command {
     /// Restore a backup to a new cluster, or some of its keys to a running one.
     ///
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
-    /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
-    /// release, keep them away yourself. If the command is interrupted, run it again.
+    /// the backup. Clients wait until the command has finished; with a backup from an earlier release, keep them away
+    /// yourself. If the command is interrupted, run it again.
+    ///
+    /// If the archive in the same directory knows that users, tokens or permissions were revoked later, they stay
+    /// revoked, and each user has its newest token or password.
     ///
     /// The archive that `quorate backup --follow` writes has every state of its periods. The command checks all files
     /// that it needs before it writes a key, and builds the state in TMPDIR. A time means its beginning, so
@@ -145,6 +149,9 @@ pub(super) enum Command {
         /// possible
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..=caps::RAISED_REVISION))]
         above_revision: Option<u64>,
+        /// Restore the users as they were saved, with the tokens and permissions that were revoked later
+        #[arg(long)]
+        old_users: bool,
         #[command(flatten)]
         part: PartArgs,
         #[command(flatten)]
@@ -199,7 +206,18 @@ impl Command {
                     save::to_directory(as_directory(file)?, keep, consistency, &cluster)
                 }
             }
-            Self::Restore { file, latest, at, before, port, check, above_revision, part, cluster } => {
+            Self::Restore {
+                file,
+                latest,
+                at,
+                before,
+                port,
+                check,
+                above_revision,
+                old_users,
+                part,
+                cluster,
+            } => {
                 let otherwise = if latest { Wanted::Latest } else { Wanted::File };
                 let wanted = at.or(before.map(Wanted::Before)).unwrap_or(otherwise);
                 let keys = part.keys()?;
@@ -207,7 +225,7 @@ impl Command {
                 let source = Source::choose(&file, &wanted, &range, Some(&cluster), cluster.json)?;
                 let restored = match keys {
                     Some(keys) => part.run(&source, &keys, port.port.as_deref(), check, &cluster),
-                    None => restore(&source, &port, check, above_revision, &cluster),
+                    None => restore(&source, &port, check, above_revision, old_users, &cluster),
                 };
                 restored.map_err(|failure| source.with_remedy(failure, &file))
             }
@@ -387,6 +405,7 @@ fn restore(
     port: &PortArgs,
     only_checks: bool,
     seen_revision: Option<u64>,
+    wants_old_users: bool,
     cluster: &ClusterArgs,
 ) -> Result<u8, Failure> {
     let restored = match as_etcd_snapshot(source)? {
@@ -405,7 +424,8 @@ fn restore(
             restore_etcd_snapshot(snapshot, port.port.as_deref().unwrap_or_default(), only_checks, cluster)?
         }
         None => {
-            let options = Options { port_move: port.port_move(), seen_revision };
+            let later_users = if wants_old_users { Vec::new() } else { revocations::later_users(source)? };
+            let options = Options { port_move: port.port_move(), seen_revision, later_users };
             restore_backup(source, &options, only_checks, cluster)?
         }
     };
@@ -450,7 +470,7 @@ fn restore_etcd_snapshot(
             progress.set_of(done, all, format!("{done} changes"));
         }
     };
-    cluster.run(async |client| {
+    cluster.fill(async |client| {
         let keys = import::prepare(client, port).await?;
         if only_checks {
             return import::check_file(client, &keys, &mut snapshot).await;
@@ -476,7 +496,7 @@ fn restore_backup(
     let from = source.open()?;
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
-    cluster.run(async |client| {
+    cluster.fill(async |client| {
         if is_stream && !only_checks {
             return Ok(backup::restore_stream(client, from, options, &report).await?);
         }

@@ -8,9 +8,11 @@ use futures_util::future::LocalBoxFuture;
 
 use super::settle;
 use super::text::{option, parse_duration};
+use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::environment::{self, ENDPOINTS_VARIABLE};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Range;
@@ -76,15 +78,17 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
     }
 }
 
-/// Parses what is between two commas in a list of addresses: any number of them, which spaces separate.
+/// Checks what is between two commas in a list of addresses: any number of them, which spaces separate.
 pub(super) fn parse_endpoint(text: &str) -> Result<String, Failure> {
-    let addresses: Result<Vec<_>, _> = text.split_whitespace().map(notation::parse_endpoint).collect();
-    Ok(addresses.map_err(Failure::usage)?.join(" "))
+    text.split_whitespace()
+        .try_for_each(|part| notation::parse_endpoint(part).map(drop))
+        .map_err(Failure::usage)?;
+    Ok(text.to_owned())
 }
 
 /// Returns the addresses in the results of [`parse_endpoint`].
-pub(super) fn each_endpoint(parsed: &[String]) -> Vec<String> {
-    parsed.iter().flat_map(|part| part.split_whitespace()).map(str::to_owned).collect()
+pub(super) fn each_endpoint(parsed: &[String], has_tls: bool) -> Result<Vec<String>, Failure> {
+    environment::endpoints(Some(&parsed.join(",")), has_tls).map_err(Failure::usage)
 }
 
 /// The address of a cluster, and the credentials for it.
@@ -135,6 +139,21 @@ impl Target {
         };
         Ok(Client::local(options).await?)
     }
+
+    /// Returns the target without its token, if the cluster refuses that because it has no users of its own yet. A
+    /// restore or a reshard is about to add them, so the operator still has the token of the old cluster.
+    pub(super) async fn before_users(&self, timeout: Duration) -> Result<Target, Failure> {
+        let map_for = async |target: &Target| {
+            Ok::<_, Failure>(target.client(timeout, true).await?.await_cluster().await)
+        };
+        if self.token.is_empty() || !matches!(map_for(self).await?, Err(ClerkError::PermissionDenied(_))) {
+            return Ok(self.clone());
+        }
+        let without = Target { token: Token::default(), ..self.clone() };
+        let is_new =
+            map_for(&without).await?.is_ok_and(|map| map.users.keys().all(|name| name == FIRST_USER));
+        Ok(if is_new { without } else { self.clone() })
+    }
 }
 
 impl ClusterArgs {
@@ -157,7 +176,8 @@ impl ClusterArgs {
         }
         let given = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
         let list = given.or(environment.filter(|list| !list.is_empty()));
-        let endpoints = environment::endpoints(list.as_deref()).map_err(Failure::usage)?;
+        let has_tls = self.certificates.is_some() || environment::certificates().is_some();
+        let endpoints = environment::endpoints(list.as_deref(), has_tls).map_err(Failure::usage)?;
         // The local cluster may have another name, so none is expected.
         Ok(Target { endpoints, ..Target::default() })
     }
@@ -166,7 +186,7 @@ impl ClusterArgs {
     pub(super) fn words(&self) -> Vec<String> {
         let path = |path: &PathBuf| path.display().to_string();
         let options = [
-            ("endpoints", Some(each_endpoint(&self.endpoints).join(",")).filter(|list| !list.is_empty())),
+            ("endpoints", each_endpoint(&self.endpoints, true).ok().map(|all| all.join(","))),
             ("config", self.config.as_ref().map(path)),
             ("certificates", self.certificates.as_ref().map(path)),
             ("shard", self.shard.map(|shard| shard.to_string())),
@@ -177,6 +197,15 @@ impl ClusterArgs {
     /// Connects to the cluster, runs `work` and closes the session.
     pub(super) fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
         self.run_at(&self.target()?, work)
+    }
+
+    /// Like [`run`](Self::run), for a command that fills a new cluster; see [`Target::before_users`].
+    pub(super) fn fill<T>(
+        &self,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let target = actix::System::new().block_on(self.target()?.before_users(self.timeout))?;
+        self.run_at(&target, work)
     }
 
     /// Like [`run`](Self::run), for commands that need the [`target`](Self::target), too.

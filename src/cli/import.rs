@@ -110,7 +110,7 @@ impl Args {
     }
 
     fn cancel(&self) -> Result<u8, Failure> {
-        let opened = self.cluster.run(async |client| import::cancel(client).await)?;
+        let opened = self.cluster.fill(async |client| import::cancel(client).await)?;
         let text = match opened.len() {
             0 => "no import or restore is unfinished".to_owned(),
             count => format!("emptied and opened {}", counted(count as u64, "shard")),
@@ -135,7 +135,7 @@ impl Args {
             };
             return print_check(&self.cluster.run(check)?, &self.cluster);
         }
-        self.print(self.cluster.run(async |client| {
+        self.print(self.cluster.fill(async |client| {
             import::from_file(client, &self.keys(client).await?, snapshot, &self.reporter()).await
         })?)
     }
@@ -172,7 +172,7 @@ impl Args {
             };
             return print_check(&self.cluster.run(check)?, &self.cluster);
         }
-        self.print(self.cluster.run(async |client| {
+        self.print(self.cluster.fill(async |client| {
             let keys = self.keys(client).await?;
             import::from_running(client, &keys, &connect.await?, self.idle, &self.reporter()).await
         })?)

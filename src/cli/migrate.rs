@@ -53,7 +53,7 @@ pub(super) struct Args {
     /// Directory with the node's certificates, created by `quorate cert`
     #[arg(long, value_name = "DIR")]
     certificates: Option<PathBuf>,
-    /// Allow connections from other machines without certificates
+    /// Without certificates, let other accounts and machines connect without credentials
     #[arg(long)]
     insecure: bool,
     /// Print the result as JSON

@@ -63,7 +63,7 @@ pub(super) struct Args {
     /// Directory with the node's certificates, created by `quorate cert`
     #[arg(long, value_name = "DIR", env = CERTIFICATES_VARIABLE)]
     certificates: Option<PathBuf>,
-    /// Allow connections from other machines without certificates
+    /// Without certificates, let other accounts and machines connect without credentials
     #[arg(long)]
     insecure: bool,
     /// Serve etcd's API [default address: 127.0.0.1:2379 for node 1, :22379 for node 2, and so on]
@@ -163,7 +163,8 @@ impl Args {
         config.internal.level = self.level.clamp(OLDEST, NEWEST);
         config.upgrade.read_environment()?;
         if !self.join.is_empty() {
-            config.cluster.join = each_endpoint(&self.join);
+            let has_tls = !config.security.certificates.as_os_str().is_empty();
+            config.cluster.join = each_endpoint(&self.join, has_tls)?;
         }
         if let Some(address) = &self.address {
             config.node.address.clone_from(address);

@@ -1,6 +1,9 @@
 //! Standard output: text for people, JSON for programs.
 
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, StdoutLock, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use serde::Serialize;
@@ -12,6 +15,17 @@ use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
 use crate::node::platform::sandbox;
 use crate::node::process::journal;
+
+/// Keeps other users from reading standard output, if the shell has redirected it to a file that all of them may read.
+pub(super) fn make_private() {
+    let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
+    if file.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o007 != 0)
+        && let Err(error) = file.set_permissions(Permissions::from_mode(0o600))
+    {
+        // The file belongs to another user, or its file system has no modes.
+        warn(format_args!("cannot make the file of standard output private: {error}"));
+    }
+}
 
 /// Standard output, locked and buffered.
 pub(super) struct Output {

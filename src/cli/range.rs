@@ -30,8 +30,9 @@ const NOW: Point = Point::Plain(0);
 /// before the last page, the exit code is 6. With --no-atomic or --consistency stale, it may show only a part of a
 /// transaction.
 ///
-/// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/. The keys of a lock are
-/// listed only with --locks, or with the prefix NAME/once or NAME//. On several shards, write {NAME}// for NAME//.
+/// The cluster's maps are listed only for an administrator, if START or PREFIX begins with _quorate/. The keys of a
+/// lock are listed only with --locks, or with the prefix NAME/once or NAME//. On several shards, write {NAME}// for
+/// NAME//.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate range                       all keys

@@ -105,7 +105,11 @@ impl Args {
             bar.set_of(keys, all, format!("{keys} keys {what}"));
         };
         let Copied { summary, was_complete } = self.cluster.run_at(&old_target, async |old| {
-            let new = new_target.client(self.cluster.timeout, false).await?;
+            let new = new_target
+                .before_users(self.cluster.timeout)
+                .await?
+                .client(self.cluster.timeout, false)
+                .await?;
             let port_move = self.port.port_move();
             let reshard =
                 Reshard { old, new: &new, port_move, accepts_losses: self.force, file, progress: &progress };
@@ -151,7 +155,10 @@ impl Args {
         let mut target = match &self.to_config {
             Some(path) => Target::of(&Config::load(path)?),
             None => Target {
-                endpoints: each_endpoint(&self.to),
+                endpoints: each_endpoint(
+                    &self.to,
+                    old.certificates.is_some() || self.to_certificates.is_some(),
+                )?,
                 certificates: old.certificates.clone(),
                 ..Target::default()
             },
@@ -261,7 +268,8 @@ impl ReadOnlyArgs {
             token: new_token(target),
             ..Target::default()
         };
-        let new = new_target.client(self.cluster.timeout, false).await?;
+        let new =
+            new_target.before_users(self.cluster.timeout).await?.client(self.cluster.timeout, false).await?;
         let reopened = reopening.instead_of(&new).await;
         cluster::close(new).await;
         let Err(error) = reopened else { return Ok(Some(addresses)) };

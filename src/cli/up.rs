@@ -68,6 +68,9 @@ pub(super) struct Args {
     /// Serve etcd's API [default addresses: 127.0.0.1:2379, :22379 and :32379]
     #[arg(long)]
     etcd: bool,
+    /// Give every account of this machine full access without credentials; needed on macOS
+    #[arg(long)]
+    insecure: bool,
     /// Save every change to an archive in this directory or bucket
     #[arg(long, value_name = "DIR")]
     archive: Option<PathBuf>,
@@ -157,6 +160,7 @@ impl Args {
             command.arg("--data").arg(path);
         }
         command.args(self.etcd.then_some("--etcd"));
+        command.args(self.insecure.then_some("--insecure"));
         command
     }
 

@@ -49,7 +49,8 @@ impl ClientOptions {
     /// [`Invalid`](ClerkError::Invalid), with the name of the variable, if an address or a file cannot be used.
     pub fn from_env() -> Result<ClientOptions, ClerkError> {
         let list = std::env::var_os(ENDPOINTS_VARIABLE).filter(|list| !list.is_empty());
-        let addresses = endpoints(list.as_ref().map(|list| list.to_string_lossy()).as_deref());
+        let list = list.as_ref().map(|list| list.to_string_lossy());
+        let addresses = endpoints(list.as_deref(), certificates().is_some());
         let mut options = ClientOptions::new(addresses.map_err(|error| invalid(ENDPOINTS_VARIABLE, error))?);
         options.token = token().map_err(|error| invalid(TOKEN_FILE_VARIABLE, error))?;
         if let Some(path) = certificates() {
@@ -81,13 +82,28 @@ fn invalid(variable: &str, error: impl std::fmt::Display) -> ClerkError {
 }
 
 /// Returns the addresses in a list that commas or spaces separate. Without a list, returns those of the local cluster.
-pub fn endpoints(list: Option<&str>) -> Result<Vec<String>, String> {
+pub fn endpoints(list: Option<&str>, has_tls: bool) -> Result<Vec<String>, String> {
     let parts = list.unwrap_or(LOCAL_ENDPOINTS).split(',').flat_map(str::split_whitespace);
-    let endpoints: Vec<String> = parts.map(parse_endpoint).collect::<Result<_, _>>()?;
+    let endpoints: Vec<String> = parts
+        .map(|part| check_scheme(part, has_tls).and_then(|()| parse_endpoint(part)))
+        .collect::<Result<_, _>>()?;
     if endpoints.is_empty() {
         return Err("the list of endpoints is empty; write HOST:PORT,HOST:PORT,...".to_owned());
     }
     Ok(endpoints)
+}
+
+/// Refuses an endpoint that promises TLS to a client without it, which would send its token in clear.
+pub(crate) fn check_scheme(endpoint: &str, has_tls: bool) -> Result<(), String> {
+    let is_https =
+        endpoint.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"));
+    if is_https && !has_tls {
+        return Err(format!(
+            "{endpoint:?} asks for TLS, but the client has no certificates; pass the cluster's ca.crt with \
+             --certificates or {CERTIFICATES_VARIABLE}, or leave out https:// to connect without encryption"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the path of the certificates that the environment names.

@@ -273,6 +273,10 @@ impl ClientOptions {
     }
 
     fn settings(&self) -> Result<ClerkSettings, ClerkError> {
+        let has_tls = self.transport.without_tls().is_some();
+        for endpoint in &self.endpoints {
+            environment::check_scheme(endpoint, has_tls).map_err(ClerkError::Invalid)?;
+        }
         // Other transports than TCP may have addresses of their own form.
         let plain = |endpoint: &String| parse_endpoint(endpoint).unwrap_or_else(|_| endpoint.clone());
         let endpoints: Vec<String> =

@@ -26,6 +26,7 @@ mod rebuild;
 mod store;
 mod target;
 mod tidy;
+mod users;
 
 use std::io;
 

@@ -432,6 +432,21 @@ impl<'a> Reader<'a> {
         self.roster.clone()
     }
 
+    /// Takes from the saved users what they have lost since. Returns the warnings about that.
+    fn keep_revocations(&mut self, options: &Options) -> Vec<String> {
+        let mut roster = self.whole_roster();
+        let mut warnings =
+            Vec::from_iter(options.later_users.iter().flat_map(|later| roster.keep_revocations(later)));
+        if !warnings.is_empty() {
+            warnings.push(
+                "to get the users as they were saved, restore to a new cluster with --old-users".to_owned(),
+            );
+            self.users = roster.accounts.users_with_tokens(&roster.users);
+            self.roster = if roster.accounts.is_empty() { Roster::default() } else { roster };
+        }
+        warnings
+    }
+
     fn count_users(&self) -> u64 {
         self.users.len().max(self.roster.users.len()) as u64
     }
@@ -491,6 +506,11 @@ fn unreadable(error: io::Error) -> BackupError {
 /// See [`BackupError`].
 pub fn verify(from: impl Read) -> Result<u64, BackupError> {
     Ok(survey(Box::new(from))?.keys)
+}
+
+/// Returns when a backup was taken, if its beginning can be read and has a date.
+pub(crate) fn unix_ms_of(from: Box<dyn Read + '_>) -> Option<u64> {
+    date_of(Reader::new(from).ok()?.id)
 }
 
 /// What a backup has. The default stands for one that cannot be read in advance, and may have keys of all shards.
@@ -564,12 +584,14 @@ pub(crate) async fn restore_stream(
     options: &Options,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
-    let reader = Reader::new(from)?;
-    if is_loaded(&reader, options)? {
-        loading::restore_stream(client, reader, options, progress).await
+    let mut reader = Reader::new(from)?;
+    let revoked = reader.keep_revocations(options);
+    let summary = if is_loaded(&reader, options)? {
+        loading::restore_stream(client, reader, options, progress).await?
     } else {
-        restore_with_puts(client, reader, options, progress).await
-    }
+        restore_with_puts(client, reader, options, progress).await?
+    };
+    Ok(summary.with_warnings(revoked))
 }
 
 /// A restore that has found no obstacle, and has changed nothing so far.
@@ -593,12 +615,14 @@ pub(crate) async fn plan_restore<'a>(
     if options.port_move.is_some() && contents.is_sharded {
         return Err(BackupError::Refused(layout::HAS_NAMES.to_owned()));
     }
-    let reader = Reader::new(from)?;
+    let mut reader = Reader::new(from)?;
+    let revoked = reader.keep_revocations(options);
     if !is_loaded(&reader, options)? {
-        return Ok(Planned { client, options, load: None, summary: plan_puts(client, reader).await? });
+        let summary = plan_puts(client, reader).await?.with_warnings(revoked);
+        return Ok(Planned { client, options, load: None, summary });
     }
     let mut load = Restore::plan(client, reader, contents, options).await?;
-    let summary = std::mem::take(&mut load.summary);
+    let summary = std::mem::take(&mut load.summary).with_warnings(revoked);
     Ok(Planned { client, options, load: Some(load), summary })
 }
 
@@ -609,11 +633,13 @@ impl Planned<'_> {
         from: Box<dyn Read + '_>,
         progress: &dyn Fn(u64),
     ) -> Result<Summary, BackupError> {
-        let reader = Reader::new(from)?;
-        match self.load {
-            Some(load) => load.run(self.client, reader, self.options, progress).await,
-            None => restore_with_puts(self.client, reader, self.options, progress).await,
-        }
+        let mut reader = Reader::new(from)?;
+        let revoked = reader.keep_revocations(self.options);
+        let summary = match self.load {
+            Some(load) => load.run(self.client, reader, self.options, progress).await?,
+            None => restore_with_puts(self.client, reader, self.options, progress).await?,
+        };
+        Ok(summary.with_warnings(revoked))
     }
 }
 

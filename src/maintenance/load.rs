@@ -21,11 +21,6 @@ use crate::logic::kv::op::{LoadStatus, Revision};
 use crate::net::tls::random_secret;
 use crate::storage::private_file;
 
-/// What it means that logins stay off, although the source had them on.
-pub(super) const NO_LOGINS: &str = "logins are not on here. Unless the nodes have \
-    security.certificates or etcd.client_authority, any client may write every key, even with a wrong password. Add \
-    the missing users with `quorate user add`, and run `quorate user logins on`";
-
 /// What a backup, a restore or an import has done.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
@@ -33,6 +28,13 @@ pub(crate) struct Summary {
     pub users: u64,
     /// What is missing or different, although the work is complete.
     pub warnings: Vec<String>,
+}
+
+impl Summary {
+    pub(super) fn with_warnings(mut self, warnings: Vec<String>) -> Summary {
+        self.warnings.extend(warnings);
+        self
+    }
 }
 
 /// Whether a shard serves keys. Those of an unfinished load do not count, because the next load replaces them.

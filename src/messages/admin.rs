@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::logic::access::Roster;
+use crate::logic::access::{Need, Principal, Rights, Roster};
 use crate::logic::capacity::{Capacity, StoreLimit};
 use crate::logic::clients::Top;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
@@ -13,7 +13,7 @@ use crate::logic::health::{self, Disk, Leading, Report};
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::logic::integrity::Integrity;
 use crate::logic::is_default;
-use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
+use crate::logic::kv::op::{LeaseId, Op, Range, Reply, Revision};
 use crate::logic::kv::{HeldLock, Stats, TxnStatus};
 use crate::logic::requests::keeping::KeptDeletions;
 
@@ -338,7 +338,7 @@ pub struct ShardStatus {
     /// On the leader: how many more voters can fail before the shard loses its majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tolerated_failures: Option<u32>,
-    /// Held locks by name; the list is truncated if there are very many.
+    /// The held locks whose keys the client may read, by name. The list is truncated if there are very many.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locks: BTreeMap<String, HeldLock>,
     /// The revision of the store.
@@ -534,7 +534,19 @@ impl ReplicaRole {
     }
 }
 
+/// Whether the principal may read the keys of a lock, which have its name and the value of its holder.
+pub(crate) fn may_see_lock(rights: &Rights, principal: &Principal, name: &str) -> bool {
+    rights.decide(principal, Need::Op(&Op::Range(Range::prefix(format!("{name}//"))))).is_ok()
+}
+
 impl NodeStatus {
+    /// Leaves out the locks that the principal may not see.
+    pub(crate) fn hide_locks(&mut self, rights: &Rights, principal: &Principal) {
+        for shard in &mut self.shards {
+            shard.locks.retain(|name, _| may_see_lock(rights, principal, name));
+        }
+    }
+
     /// Leaves out the reserved keys, for users that may not be allowed to read them.
     pub(crate) fn without_keys(mut self) -> NodeStatus {
         let stuck = self.shards.iter_mut().flat_map(|shard| &mut shard.transactions.stuck);

@@ -213,7 +213,8 @@ pub enum HandshakeError {
     /// The other side claims to be a node, but presented no node certificate.
     #[error(
         "{node} presented no node certificate: create one with `quorate cert`, and set `security.certificates` in the \
-         configuration of {node}"
+         configuration of {node}. Without certificates, nodes must share a machine and an account, or set \
+         `security.insecure`"
     )]
     NodeCertificate {
         /// The node that it claims to be.
@@ -222,11 +223,15 @@ pub enum HandshakeError {
     /// The client has neither a certificate nor a token.
     #[error(
         "authentication required: set QUORATE_TOKEN, or QUORATE_USER and QUORATE_PASSWORD; create users with \
-         `quorate user add`"
+         `quorate user add`. Only the node's own account and root need none, on a cluster without certificates and \
+         logins"
     )]
     NoToken,
     /// The token belongs to no user.
-    #[error("invalid token or password: its user may have been removed, or may belong to another cluster")]
+    #[error(
+        "invalid token or password: its user may have been removed, or may belong to another cluster; correct or unset \
+         QUORATE_TOKEN, QUORATE_TOKEN_FILE or QUORATE_USER"
+    )]
     UnknownToken,
     /// The first frame holds the wrong kind of packet.
     #[error("the first frame must be {expected}: is this the right port?")]

@@ -38,6 +38,7 @@ pub(crate) mod log_limiter;
 pub mod memory;
 pub(crate) mod opening;
 pub(crate) mod outbound;
+pub(crate) mod owner;
 pub(crate) mod peer_urls;
 pub(crate) mod server;
 mod settings;

@@ -24,7 +24,7 @@ use super::server::router::Router;
 use super::server::{healing, late_member, relay};
 use super::settings::NetSettings;
 use super::tls;
-use super::transport::{Arrival, Security, Stream, Transport};
+use super::transport::{Arrival, Security, Stream, Transport, is_other_account};
 use crate::logic::access::Token;
 use crate::logic::ids::NodeId;
 use crate::messages::integrity::IntegrityMessage;
@@ -144,7 +144,7 @@ impl OpenError {
     pub(crate) fn is_rejection(&self) -> bool {
         match self {
             OpenError::NeedsTls | OpenError::Goodbye { fatal: true, .. } => true,
-            OpenError::Unreachable(error) => tls::is_mismatch(error),
+            OpenError::Unreachable(error) => tls::is_mismatch(error) || is_other_account(error),
             _ => false,
         }
     }
@@ -168,14 +168,13 @@ pub async fn dial(
         hello.store = hello.token.store();
     }
     let mut stream = connect(transport, address, settings.connect_timeout).await?;
-    let is_secret = !hello.token.is_empty() && hello.token.represented().is_none();
-    // Without TLS, a token could be read in transit. So only a node that refuses the client without it gets it.
-    if stream.security == Security::Plain && is_secret {
-        let anonymous = Hello { token: Token::default(), ..hello.clone() };
+    // The client may lack the certificates of a node with TLS. Such a node must not get the token in clear, so a first
+    // connection shows that it has no TLS.
+    if stream.security == Security::Plain && hello.token.is_secret() {
+        let anonymous = Hello { token: Token::default(), address: String::new(), ..hello.clone() };
         match greet(stream, address, anonymous, expected, settings).await {
-            // The cluster has logins, but no certificates.
-            Err(OpenError::Goodbye { fatal: true, .. }) => {}
-            outcome => return outcome,
+            Ok(_) | Err(OpenError::Goodbye { .. }) => {}
+            Err(error) => return Err(error),
         }
         stream = connect(transport, address, settings.connect_timeout).await?;
     }
@@ -377,8 +376,9 @@ pub async fn accept_arrival(
     if let Some(mut stream) = opened {
         send_refusal(&mut stream, &error).await;
         // Without TLS, every client first tries without its token.
-        if stream.security == Security::Plain && matches!(error, OpenError::Refused(HandshakeError::NoToken))
-        {
+        let lacks_tls = stream.security == Security::Plain
+            || transport.is_some_and(|it| it.certificate_expiry().is_none());
+        if lacks_tls && matches!(error, OpenError::Refused(HandshakeError::NoToken)) {
             return Err(error);
         }
     }

@@ -51,7 +51,7 @@ pub(crate) use self::problems::explain_handshake;
 use self::rules::Filter;
 pub(crate) use self::rules::{TlsRules, cipher_suites};
 use super::log_limiter::LogLimiter;
-use super::transport::{Acceptor, Arrival, BoxFuture, Incoming, Security, Stream, Transport};
+use super::transport::{Acceptor, Arrival, BoxFuture, Incoming, Security, Stream, Transport, for_node};
 use crate::logic::integrity::CertificateStatus;
 
 /// The DNS name in the certificates of all nodes.
@@ -114,6 +114,8 @@ impl TlsTransport {
     }
 
     fn open(inner: Arc<dyn Transport>, source: Source) -> Result<Arc<dyn Transport>, TlsError> {
+        // Certificates say who the other side is, whichever account it has.
+        let inner = for_node(inner, true);
         Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?) }))
     }
 }
@@ -206,8 +208,11 @@ impl Acceptor for TlsListener {
                 let security = loaded.nodes.identify(Some(&chain))?;
                 if matches!(&certificates.source, Source::Peer(files, _) if files.checks_addresses)
                     && let (Some(certificate), Some(own)) = (chain.first(), &loaded.own)
+                    && let Err(error) =
+                        address::check(certificate, &remote, &own.verifiers.dialling(&own.chain)[0]).await
                 {
-                    address::check(certificate, &remote, &own.verifiers.dialling(&own.chain)[0]).await?;
+                    // The connection stays open until the other side has been told why.
+                    return Ok((stream(tls, remote, Security::Client), Admission::Refused(error)));
                 }
                 let presented = || Presented::new(Some(&chain), None, &remote);
                 let (admission, of_port) = match &certificates.source {

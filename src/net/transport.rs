@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::owner::{Owners, is_trusted};
 use super::tls::admission::Admission;
 #[cfg(unix)]
 use super::unix;
@@ -63,6 +64,12 @@ pub trait Transport: Send + Sync {
     /// Returns the transport below this one, if this one adds the TLS of a cluster.
     #[doc(hidden)]
     fn without_tls(&self) -> Option<Arc<dyn Transport>> {
+        None
+    }
+
+    /// Returns the form of plain TCP that a node or a worker uses; see [`for_node`]. `None` for all other transports.
+    #[doc(hidden)]
+    fn of_node(&self, _is_insecure: bool) -> Option<Arc<dyn Transport>> {
         None
     }
 
@@ -161,11 +168,12 @@ impl From<Stream> for Incoming {
 /// How the transport authenticated the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// No TLS: the other side is trusted without authentication.
+    /// No certificate, but the other side is trusted without one: it is root or the account of this process, or the
+    /// transport trusts every caller.
     Plain,
     /// TLS with a node certificate.
     Node,
-    /// TLS without a node certificate: a client, which must send a token.
+    /// A client that must send a token: it has no node certificate, or, without TLS, it is another account or machine.
     Client,
 }
 
@@ -188,6 +196,9 @@ impl std::fmt::Debug for Stream {
 }
 
 /// TCP with `TCP_NODELAY`: the writer already batches small packets.
+///
+/// An accepted connection is [trusted](Security::Plain) only if it comes over loopback from root or from the account of
+/// this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpTransport;
 
@@ -196,28 +207,98 @@ impl TcpTransport {
     pub fn shared() -> Arc<dyn Transport> {
         Arc::new(TcpTransport)
     }
+
+    /// Returns TCP that trusts every caller, as `security.insecure` does.
+    pub fn insecure() -> Arc<dyn Transport> {
+        Arc::new(NodeTcp { is_insecure: true })
+    }
 }
 
-impl Transport for TcpTransport {
+/// Returns the transport with which a node or a worker uses `transport`. Unless it `is_insecure`, it does not talk to
+/// another account on this machine, which could have taken the port of a stopped node.
+pub(crate) fn for_node(transport: Arc<dyn Transport>, is_insecure: bool) -> Arc<dyn Transport> {
+    transport.of_node(is_insecure).unwrap_or(transport)
+}
+
+struct NodeTcp {
+    is_insecure: bool,
+}
+
+impl Transport for NodeTcp {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let stream = connect(&resolve(address).await?).await?;
-            tcp_stream(stream.peer_addr()?, stream)
+            let server = stream.peer_addr()?;
+            if !self.is_insecure && is_loopback(server) {
+                check_server(&stream, server)?;
+            }
+            tcp_stream(server, stream, Security::Plain)
         })
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
-        Box::pin(async move {
-            #[cfg(unix)]
-            if let Some(path) = address.strip_prefix(unix::PREFIX) {
-                return unix::bind(path).await;
-            }
-            let addresses: Vec<_> = resolve(address).await?.into_iter().map(supported).collect();
-            let listener = TcpListener::bind(&*addresses).await?;
-            SockRef::from(&listener).listen(BACKLOG)?;
-            let local = listener.local_addr()?.to_string();
-            Ok(Box::new(TcpAcceptor { listener, local }) as Box<dyn Acceptor>)
-        })
+        Box::pin(bind(address, self.is_insecure))
+    }
+
+    fn check_bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        TcpTransport.check_bind(address)
+    }
+}
+
+fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+const SAME_ACCOUNT: &str =
+    "run all nodes and workers under one account, or set security.certificates or security.insecure";
+
+#[derive(Debug, thiserror::Error)]
+#[error("another account (user ID {0}) listens there; {SAME_ACCOUNT}")]
+struct OtherAccount(u32);
+
+/// Whether a connection has failed because its listener belongs to another account.
+pub(super) fn is_other_account(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<OtherAccount>())
+}
+
+fn check_server(stream: &TcpStream, server: SocketAddr) -> io::Result<()> {
+    let unknown = |error: io::Error| {
+        io::Error::new(
+            error.kind(),
+            format!("cannot tell which account listens there ({error}); {SAME_ACCOUNT}"),
+        )
+    };
+    match Owners::open().map_err(unknown)?.of_server(stream, server) {
+        Some(uid) if is_trusted(uid) => Ok(()),
+        Some(uid) => Err(io::Error::new(io::ErrorKind::PermissionDenied, OtherAccount(uid))),
+        None => Err(io::ErrorKind::ConnectionReset.into()),
+    }
+}
+
+async fn bind(address: &str, is_insecure: bool) -> io::Result<Box<dyn Acceptor>> {
+    #[cfg(unix)]
+    if let Some(path) = address.strip_prefix(unix::PREFIX) {
+        return unix::bind(path, is_insecure).await;
+    }
+    let addresses: Vec<_> = resolve(address).await?.into_iter().map(supported).collect();
+    let listener = TcpListener::bind(&*addresses).await?;
+    SockRef::from(&listener).listen(BACKLOG)?;
+    let local = listener.local_addr()?.to_string();
+    let owners = if is_insecure { None } else { Owners::open().ok() };
+    Ok(Box::new(TcpAcceptor { listener, local, is_insecure, owners }))
+}
+
+impl Transport for TcpTransport {
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        NodeTcp { is_insecure: true }.dial(address)
+    }
+
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
+        Box::pin(bind(address, false))
+    }
+
+    fn of_node(&self, is_insecure: bool) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(NodeTcp { is_insecure }))
     }
 
     /// Avoids listening, which would let clients connect, and then reset them.
@@ -287,6 +368,16 @@ pub(super) async fn first_to_connect<T>(all: Vec<impl Future<Output = io::Result
 struct TcpAcceptor {
     listener: TcpListener,
     local: String,
+    is_insecure: bool,
+    owners: Option<Owners>,
+}
+
+impl TcpAcceptor {
+    fn security_of(&mut self, stream: &TcpStream, remote: SocketAddr) -> Security {
+        let owners = self.owners.as_mut().filter(|_| is_loopback(remote));
+        let owner = owners.and_then(|owners| owners.of_client(stream, remote));
+        if self.is_insecure || owner.is_some_and(is_trusted) { Security::Plain } else { Security::Client }
+    }
 }
 
 impl Acceptor for TcpAcceptor {
@@ -297,20 +388,21 @@ impl Acceptor for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move {
             let (stream, remote) = self.listener.accept().await?;
+            let security = self.security_of(&stream, remote);
             // Registered again by the thread that serves it. Otherwise this one would have to wake it for every read.
             let stream = stream.into_std()?;
-            let stream = Box::pin(async move { tcp_stream(remote, TcpStream::from_std(stream)?) });
+            let stream = Box::pin(async move { tcp_stream(remote, TcpStream::from_std(stream)?, security) });
             Ok(Incoming { remote: remote.to_string(), stream })
         })
     }
 }
 
-fn tcp_stream(remote: SocketAddr, stream: TcpStream) -> io::Result<Stream> {
+fn tcp_stream(remote: SocketAddr, stream: TcpStream, security: Security) -> io::Result<Stream> {
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
     let remote = remote.to_string();
     let (reader, writer) = stream.into_split();
-    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security: Security::Plain })
+    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security })
 }
 
 #[cfg(test)]

@@ -495,11 +495,14 @@ fn router(
     let router =
         Router::with_context(me.clone(), nodes, NodeContext::new(me.node, Trust::new(me, Some(trust))));
     let is_etcd = config.etcd.logins_end_trust;
-    let has_authority = !config.etcd.client_authority.as_os_str().is_empty();
     router.context.shares_authority.store(is_etcd, Ordering::Relaxed);
-    router.context.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
+    router.context.needs_user.store(is_etcd && etcd::peer_urls_need_user(config, id), Ordering::Relaxed);
     let ports = config.etcd.ports.iter().map(|port| port.name.as_str());
-    router.configure_rights(ports.chain([config.etcd.name.as_str()]), config.etcd.token_ttl_ms);
+    router.configure_rights(
+        ports.chain([config.etcd.name.as_str()]),
+        config.etcd.token_ttl_ms,
+        config.etcd.use_extends_tokens,
+    );
     router.context.clients.log.thresholds.get_or_init(|| settings::request_thresholds(config));
     router.update_integrity(|integrity| integrity.hold_level = config.upgrade.hold());
     router.adopt_catalog(catalog);

@@ -226,6 +226,9 @@ pub struct EtcdConfig {
     pub password_cost: u32,
     #[serde(default)]
     pub token_ttl_ms: u64,
+    /// Whether the time of a login token counts from its last use, as that of etcd's simple tokens does.
+    #[serde(skip)]
+    pub(crate) use_extends_tokens: bool,
     pub max_request_bytes: u64,
     pub max_operations: u32,
     pub progress_interval_ms: u64,

@@ -14,7 +14,7 @@ use super::assembly::server::server_name;
 use super::assembly::shard::Shard;
 use super::assembly::shared::Shared;
 use super::config::{
-    Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, SnapshotFormat, settings, with_id,
+    Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, SnapshotFormat, is_unix_socket, settings, with_id,
 };
 use super::exit::Failure;
 use super::security::is_loopback;
@@ -29,10 +29,10 @@ use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::reported_version;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
-use crate::net::etcd::{EtcdPort, PortSpec};
+use crate::net::etcd::{Entrance, EtcdPort, PortSpec};
 use crate::net::server::shortcut::Shortcut;
 use crate::net::tls::{PortFiles, PortTls};
-use crate::net::transport::Transport;
+use crate::net::transport::{Transport, for_node};
 use crate::net::unix;
 
 fn is_set(path: &Path) -> bool {
@@ -139,6 +139,21 @@ fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
     )))
 }
 
+/// Whether the peer URLs of `quorate etcd` must ask commands for a user even while logins are off, because no client
+/// URL would serve all of their callers.
+pub(crate) fn peer_urls_need_user(config: &Config, id: NodeId) -> bool {
+    let mut peer_urls = config.listen_address(id).into_iter().chain(config.further_addresses(id));
+    let are_local = peer_urls.all(|address| is_loopback(&address));
+    let serves_them = |(address, entrance): (String, Entrance)| {
+        !entrance.is_for_monitoring
+            && !is_unix_socket(&address)
+            && (are_local || !is_loopback(&address))
+            && (config.member.tls.is_some() || !entrance.has_tls)
+    };
+    is_set(&config.etcd.client_authority)
+        || !config.etcd_ports(id).flat_map(|port| config.entrances(id, &port)).any(serves_them)
+}
+
 /// Checks that the certificates of the ports can be used.
 pub(crate) fn check_certificates(config: &Config) -> Result<(), Failure> {
     open_tls(&config.etcd).map(drop)
@@ -181,6 +196,7 @@ pub(super) fn supervisor(
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let config = &shared.config;
+    let transport = for_node(transport, config.security.insecure);
     let keys = keyspace(&shared.config, &port);
     let entrances = config.entrances(shared.node, &port);
     let name = port.name;
@@ -217,6 +233,7 @@ pub(super) fn supervisor(
         policy: Policy {
             has_users,
             trusts_certificates: trust_certificates && !config.etcd.logins_end_trust,
+            ignores_passwords: config.etcd.logins_end_trust,
         },
         password_cost: config.etcd.password_cost,
         max_operations: config.etcd.max_operations as usize,

@@ -83,6 +83,10 @@ const BRIEF_CONNECTIONS: usize = 64;
 /// The most streams of `/events`.
 const MAX_EVENT_STREAMS: usize = 256;
 
+const HOW_TO_LOG_IN: &str = "give the name and password of a user, or a token as the password with any name, or as a \
+    bearer token; create users with `quorate user add`. Only the node's own account and root need none, on a cluster \
+    without certificates and logins";
+
 /// The response to a request that has failed.
 type Refusal = (StatusCode, String);
 
@@ -207,7 +211,7 @@ async fn open(
     let routes = routes(state.clone());
     // Otherwise open pages could make a supervisor restart a healthy node.
     let busy = health()
-        .route("/metrics", get(metrics).layer(from_fn_with_state(state.clone(), authenticate)))
+        .merge(guarded(&state, axum::Router::new().route("/metrics", get(metrics)), axum::Router::new()))
         .fallback(async || unavailable("all connections are in use"))
         .with_state(state.clone());
     let serve: ServeConnection = Arc::new(move |accepted: NewConnection| {
@@ -284,14 +288,38 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/page/sizes", get(keys::sizes))
         .route("/tree/{node}", get(tree))
         .route("/traffic", get(traffic::samples))
-        .route("/keys", get(keys::list))
-        .layer(from_fn_with_state(state.clone(), authenticate));
-    known.merge(health()).merge(api::routes()).with_state(state)
+        .route("/keys", get(keys::list));
+    guarded(&state, known, api::routes()).merge(health()).with_state(state)
+}
+
+type Routes = axum::Router<Arc<AppState>>;
+
+/// Adds the checks of the caller and of the host. The routes of the `api` identify their callers themselves.
+fn guarded(state: &Arc<AppState>, known: Routes, api: Routes) -> Routes {
+    let known = known.route_layer(from_fn_with_state(state.clone(), authenticate));
+    known.merge(api).route_layer(from_fn_with_state(state.clone(), check_host))
 }
 
 /// The routes for load balancers, which have no token. A response reveals only whether the node is healthy.
-fn health() -> axum::Router<Arc<AppState>> {
+fn health() -> Routes {
     axum::Router::new().route("/health/live", get(live)).route("/health/ready", get(ready))
+}
+
+/// Whether no verified certificate names this node to the client.
+fn lacks_certificate(state: &AppState, security: Security) -> bool {
+    security == Security::Plain || state.shared.transport.certificate_expiry().is_none()
+}
+
+async fn check_host(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if lacks_certificate(&state, security) && !has_local_host(&state, &request) {
+        return api::foreign_host();
+    }
+    next.run(request).await
 }
 
 /// Returns whether a request is for a host that no web site can make its own. A site can point its name at this
@@ -302,7 +330,10 @@ fn has_local_host(state: &AppState, request: &Request) -> bool {
     let Some(authority) = request.uri().authority().cloned().map(Ok).or(header) else { return true };
     authority.is_ok_and(|authority| {
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+        let is_at_host =
+            |address: &str| address.rsplit_once(':').is_some_and(|(it, _)| it.eq_ignore_ascii_case(&host));
         host.rsplit('.').next() == Some("localhost")
+            || is_at_host(&state.shared.address)
             || state.shared.config.http.hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
@@ -324,7 +355,7 @@ async fn identify(
 ) -> Option<Principal> {
     let router = &state.shared.router;
     router.replayed().await;
-    if !needs_user(state, security) {
+    if !headers.contains_key(AUTHORIZATION) && !needs_user(state, security) {
         return Some(if router.trusts_until_logins(security) {
             Principal::Anonymous
         } else {
@@ -338,7 +369,7 @@ async fn identify(
     router.log_in(remote, &name, password.as_bytes()).await.ok().map(Principal::User)
 }
 
-/// Every user may read everything here except keys, which are decided by themselves.
+/// Admits every user. The handlers decide on keys, locks, jobs and the names of clients.
 async fn authenticate(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
@@ -346,16 +377,13 @@ async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    // With certificates, the token protects the data. With `insecure`, the node may have any name.
-    if security == Security::Plain
-        && !state.shared.config.security.insecure
-        && !has_local_host(&state, &request)
-    {
-        let text = "Without certificates, this node answers only to localhost and IP addresses. To use another name, \
-                    add it to http.hosts, or set security.certificates.\n";
-        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
-    }
-    if let Some(principal) = identify(&state, security, &remote, request.headers()).await
+    let principal = identify(&state, security, &remote, request.headers()).await;
+    // Prometheus has an account of its own, and needs no user until the cluster has certificates or logins.
+    let is_scraper = request.uri().path() == "/metrics"
+        && !request.headers().contains_key(AUTHORIZATION)
+        && lacks_certificate(&state, security)
+        && state.shared.router.needs_user(security) == Some(false);
+    if let Some(principal) = principal.or(is_scraper.then_some(Principal::Unlisted))
         && state.shared.router.rights().decide(&principal, Need::Status).is_ok()
     {
         if let Some(account) =
@@ -371,8 +399,7 @@ async fn authenticate(
     if let Some(repeats) = state.log.admit("token") {
         tracing::warn!(repeats, "refused an HTTP request without a valid token");
     }
-    let text = "Authentication required: give the name and password of a user, or a token as the password with any \
-                name, or as a bearer token.\n";
+    let text = format!("Authentication required: {HOW_TO_LOG_IN}.\n");
     (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"Quorate\"")], text).into_response()
 }
 
@@ -435,7 +462,12 @@ async fn status(
     State(state): State<Arc<AppState>>,
     Extension(principal): Extension<Principal>,
 ) -> Result<impl IntoResponse, Refusal> {
-    let (_, survey) = overview::ask(&state, state.is_administrator(&principal)).await.map_err(unavailable)?;
+    let (_, mut survey) =
+        overview::ask(&state, state.is_administrator(&principal)).await.map_err(unavailable)?;
+    let rights = state.shared.router.rights();
+    for status in survey.asked.iter_mut().flat_map(|asked| &mut asked.answer) {
+        status.hide_locks(&rights, &principal);
+    }
     Ok(Json(survey.json()))
 }
 
@@ -444,10 +476,13 @@ async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> impl
 }
 
 /// The page asks again and again, because a browser has only six connections to a host for all its tabs.
-async fn overview_once(State(state): State<Arc<AppState>>) -> impl IntoResponse {
+async fn overview_once(
+    State(state): State<Arc<AppState>>,
+    Extension(principal): Extension<Principal>,
+) -> impl IntoResponse {
     (
         [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")],
-        overview::json(&state).await.to_string(),
+        overview::json(&state, &principal).await,
     )
 }
 
@@ -468,7 +503,7 @@ async fn events(
     let events = unfold(page, move |(state, principal, activity, mut ticks, slot)| async move {
         ticks.tick().await;
         activity.record();
-        let event = Event::default().data(&*overview::json(&state).await);
+        let event = Event::default().data(overview::json(&state, &principal).await);
         state.shared.router.rights().decide(&principal, Need::Status).ok()?;
         Some((Ok::<_, Infallible>(event), (state, principal, activity, ticks, slot)))
     });

@@ -93,7 +93,7 @@ pub(super) fn worker(
     let tasks = WorkerSpec { slots, address, call: client.coordinator(), executor: context };
     let reader = Background::start("mapreduce-reader").map_err(no_thread)?;
     let server = ShuffleServerSpec::new(store.clone(), reader);
-    let knows_users = router.me().shards > 0 || options.transport.certificate_expiry().is_none();
+    let knows_users = router.me().shards > 0;
     let cluster = options.cluster;
     let transport = options.transport;
     let shuffle_client = ShuffleClientSpec { cluster, net, transport, token };

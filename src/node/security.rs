@@ -11,9 +11,10 @@ use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
 use crate::client::environment;
 use crate::logic::access::{Token, Users, user_of};
+use crate::net::owner;
 use crate::net::peer_urls::OtherScheme;
 use crate::net::tls::{TlsTransport, random_secret};
-use crate::net::transport::Transport;
+use crate::net::transport::{Transport, for_node};
 use crate::storage::OpenDir;
 
 /// The file in the data directory that holds the token of the first administrator.
@@ -55,7 +56,7 @@ pub fn node_transport(
     security: &SecurityConfig,
 ) -> Result<Arc<dyn Transport>, Failure> {
     if security.certificates.as_os_str().is_empty() {
-        Ok(inner)
+        Ok(for_node(inner, security.insecure))
     } else {
         TlsTransport::node(inner, &security.certificates).map_err(|error| Failure::usage(error.to_string()))
     }
@@ -76,13 +77,23 @@ pub fn client_transport(
     environment::transport(inner, certificates).map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Rejects an address that other machines can reach, unless certificates protect it or `security.insecure` is set.
+/// Rejects an address at which the node could not tell its own account from strangers, unless certificates protect it
+/// or `security.insecure` is set.
 ///
 /// # Errors
 /// A message that says how to fix the configuration.
 pub fn check_exposure(address: &str, security: &SecurityConfig) -> Result<(), Failure> {
-    if !security.certificates.as_os_str().is_empty() || security.insecure || is_loopback(address) {
+    if !security.certificates.as_os_str().is_empty() || security.insecure {
         return Ok(());
+    }
+    if is_loopback(address) {
+        return owner::is_available().then_some(()).ok_or_else(|| {
+            Failure::usage(
+                "this system does not tell which account a connection comes from, so other accounts could read and \
+                 change all data. On a machine of your own, add --insecure (or set security.insecure = true). \
+                 Otherwise, create certificates with `quorate cert DIR`, and set security.certificates",
+            )
+        });
     }
     Err(Failure::usage(format!(
         "refusing to listen on {address} without certificates: any machine that can reach it could read and change all \

@@ -678,3 +678,57 @@ fn options_that_do_not_fit_an_archive_are_refused() {
     }
     assert!(!operator.path("b").exists());
 }
+
+#[test]
+fn a_restore_keeps_the_revocations_that_the_archive_knows() {
+    let cluster = Cluster::start(1, "");
+    let shell = operator_of(&cluster);
+    let token = |line: &str| shell.run(line).trim().to_owned();
+    let old_root = token("user add root --admin");
+    let [leaked, removed, demoted] =
+        ["app", "gone", "demoted"].map(|name| token(&format!("user add {name} --write {name}/")));
+    for line in ["role add all", "role grant all read k", "user grant demoted all"] {
+        shell.run(line);
+    }
+    let follower = shell.follow();
+    let time = shell.save("k", "good");
+    shell.run("backup b/by-hand.backup");
+    let saved = std::time::Instant::now();
+    let [root, rotated] = ["root", "app"].map(|name| token(&format!("user rotate {name}")));
+    for line in ["user remove gone", "user revoke demoted all"] {
+        shell.run(line);
+    }
+    let intruder = token("user add intruder --admin");
+    // The date of a backup has whole seconds.
+    block_until("the next second", || saved.elapsed().as_secs() >= 1);
+    shell.save("k", "damaged");
+    follower.stop();
+
+    for source in
+        [format!("b/ --at {time}"), "b/by-hand.backup".to_owned(), format!("b/ --at {time} --old-users")]
+    {
+        let new = Cluster::start(1, "");
+        let shell = shell.at(&new);
+        // The operator still has its present token in its environment.
+        let (_, warnings) = shell.with("QUORATE_TOKEN", &root).outputs(&format!("restore {source}"));
+        let may = |token: &str, line: &str| shell.with("QUORATE_TOKEN", token).attempt(line).0 == Some(0);
+        let is_old = source.contains("--old-users");
+        let revoked = [
+            may(&old_root, "get k"),
+            may(&leaked, "put app/k 1"),
+            may(&removed, "put gone/k 1"),
+            may(&demoted, "get k"),
+        ];
+        assert_eq!(revoked, [is_old; 4], "{source}: {warnings}");
+        assert_eq!([may(&root, "get k"), may(&rotated, "put app/k 1")], [!is_old; 2], "{source}");
+        assert!(may(&demoted, "put demoted/k 1") && !may(&intruder, "get k"), "{source}");
+        assert!(
+            ["root", "app", "gone", "demoted"]
+                .iter()
+                .all(|name| warnings.contains(&format!("{name:?}")) != is_old),
+            "{warnings}"
+        );
+        assert_eq!(shell.run("get k"), "good");
+        shell.with("QUORATE_TOKEN", "mistyped").fails(&format!("restore {source}"), 1, "invalid token");
+    }
+}

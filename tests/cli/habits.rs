@@ -97,3 +97,24 @@ fn ctrl_c_at_the_password_prompt_restores_the_echo() {
     assert_eq!(child.wait().expect("it ends").signal(), Some(libc::SIGINT));
     assert!(echoes(&keyboard));
 }
+
+#[test]
+fn a_redirected_secret_is_private_and_https_needs_certificates() {
+    let cluster = Cluster::start(1, "");
+    let shell = common::Shell::new(common::shell::bash).calling(&cluster.addresses);
+    let script = "umask 022; quorate user add app >token; quorate user rotate app >next; quorate backup - >saved; \
+                  quorate status >status; stat -c %a token next saved status";
+    assert_eq!(shell.run(script), "600\n600\n600\n644\n");
+    let url = format!("https://{}", cluster.addresses[0]);
+    for line in [
+        format!("quorate put k v --endpoints {url}"),
+        format!("QUORATE_ENDPOINTS={url} quorate put k v"),
+        format!("quorate reshard --to {url}"),
+        format!("$QUORATE node --join {url} --data joined"),
+    ] {
+        shell.fails(&line, 2, "asks for TLS");
+    }
+    let connected = quorate::Client::connect(quorate::ClientOptions::new([url]));
+    let refusal = actix::System::new().block_on(connected).expect_err("it has no TLS");
+    assert!(refusal.to_string().contains("asks for TLS"), "{refusal}");
+}

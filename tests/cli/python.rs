@@ -91,7 +91,8 @@ fn the_python_client_logs_in_without_tls_with_a_token_or_a_password() {
         let (code, _, stderr) = run(command.envs(variables.iter().copied()));
         if code == Some(0) { Ok(()) } else { Err(stderr) }
     };
-    assert_eq!(put(&[("QUORATE_TOKEN", "not needed yet")]), Ok(()));
+    assert_eq!(put(&[]), Ok(()));
+    assert!(put(&[("QUORATE_TOKEN", "of no user")]).is_err_and(|error| error.contains("invalid token")));
     let (code, token, stderr) =
         run(&mut quorate(&cluster.addresses, &["user", "add", "app", "--write", "app/"]));
     assert_eq!(code, Some(0), "{stderr}");

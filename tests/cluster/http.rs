@@ -29,7 +29,7 @@ fn start(extra: &str) -> (Cluster, Reserved) {
 
 #[test]
 fn a_node_for_this_machine_answers_only_to_its_own_names() {
-    for (extra, foreign) in [("", 421), ("[security]\ninsecure = true\n", 200)] {
+    for extra in ["", "[security]\ninsecure = true\n"] {
         let (_cluster, reserved) = start(extra);
         let status = |path, host| get(&reserved.addresses[0], path, host).1;
         for host in ["127.0.0.1:7201", "[::1]:80", "localhost", "LOCALHOST.:9000", "db.localhost", "10.0.0.1"]
@@ -37,9 +37,20 @@ fn a_node_for_this_machine_answers_only_to_its_own_names() {
             assert_eq!(status("/", host), 200, "{host}");
         }
         for host in ["example.com", "localhost.example.com:7201", "127.0.0.1.example.com", "notlocalhost"] {
-            assert_eq!((status("/", host), status("/events", host)), (foreign, foreign), "{host}");
+            for path in ["/", "/events", "/status", "/metrics", "/page/overview", "/keys?prefix=", "/v1/kv"] {
+                assert_eq!(status(path, host), 421, "{host}{path}");
+            }
             assert_eq!(status("/health/live", host), 200, "{host}");
         }
+    }
+}
+
+#[test]
+fn no_route_shows_keys_while_the_api_is_off() {
+    let (_cluster, reserved) = start("");
+    for path in ["/keys?prefix=", "/page/sizes?prefix=&separator=2f", "/page/folder", "/page/find", "/v1/kv"]
+    {
+        assert_eq!(get(&reserved.addresses[0], path, "localhost").1, 403, "{path}");
     }
 }
 

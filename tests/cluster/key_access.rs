@@ -121,7 +121,8 @@ fn column((code, body): &(u16, String), field: &str) -> (Vec<Value>, bool) {
 #[tokio::test]
 async fn the_page_shows_keys_only_to_users_that_may_read_them() {
     let reserved = Reserved::addresses(1);
-    let cluster = Cluster::start_secure(1, &format!("[http]\naddress = {:?}\n", reserved.addresses[0]));
+    let cluster =
+        Cluster::start_secure(1, &format!("[http]\napi = \"read\"\naddress = {:?}\n", reserved.addresses[0]));
     let admin = cluster.client().await.with_deadline(DEADLINE);
     for key in ["A", "app/a", "secret"] {
         admin.put(key, "hidden").await.expect("the put succeeds");
@@ -158,7 +159,10 @@ async fn the_page_shows_keys_only_to_users_that_may_read_them() {
 #[tokio::test]
 async fn the_page_gets_a_bounded_listing_and_only_under_a_local_name() {
     let reserved = Reserved::addresses(1);
-    let extra = format!("[http]\naddress = {:?}\n[security]\ninsecure = true\n", reserved.addresses[0]);
+    let extra = format!(
+        "[http]\napi = \"read\"\naddress = {:?}\n[security]\ninsecure = true\n",
+        reserved.addresses[0]
+    );
     let cluster = Cluster::start(1, &extra);
     let client = cluster.client().await.with_deadline(DEADLINE);
     let many = (0..150).map(|number| Op::put(format!("many/{number:03}"), "v")).collect();

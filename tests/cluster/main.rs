@@ -1,5 +1,6 @@
 //! Tests of clusters of real processes: faults, membership changes, upgrades, security and backups.
 
+mod accounts;
 mod addresses;
 mod backup;
 mod callbacks;

@@ -26,7 +26,8 @@ Exceptions, with their reasons:
 
 The second half draws users, roles and logins, and requests under them. Its further exceptions:
 
-10. Tokens are not compared. They are not used after `auth disable`, which invalidates only etcd's.
+10. Tokens are not compared. They are not used after `auth disable`, which invalidates only etcd's. No user logs in
+    while authentication is disabled: `quorate node` then checks the password, and etcd refuses the call.
 11. Where etcd 3.4 checks less than 3.6, nothing is drawn: nested transactions, `prev_kv` and leases of puts in
     transactions, compactions, leases without a login, and reads and renewals of leases other than by root. Neither are
     permissions without keys, which 3.6 refuses, or the permissions of the role root, which 3.6 shows as all keys.
@@ -519,7 +520,7 @@ class LoginComparison(Comparison):
         path, request = draws.request()
         if draws.chance(0.12 if self.is_enabled else 0.7):
             self.change_accounts(admin if draws.chance(0.8) else user)
-        elif draws.chance(0.04):
+        elif self.is_enabled and draws.chance(0.04):
             name = draws.name(USERS)
             self.log_in(name, self.passwords.get(name, "") if draws.chance(0.8) else draws.random.choice(PASSWORDS))
         elif user in self.valid and draws.chance(0.01):

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::wait::{wait_for, wait_until};
+use quorate::internal::logic::access::Token;
 use quorate::internal::logic::mapreduce::coordinator::JobState;
 use quorate::internal::logic::mapreduce::record::JobId;
 use quorate::internal::mapreduce::builtin;
@@ -92,8 +93,20 @@ impl Embedded {
     }
 
     pub async fn client(&self) -> Client {
+        self.client_with(Token::default()).await
+    }
+
+    /// Returns a client that may read the internal keys.
+    pub async fn client_of_node(&self) -> Client {
+        let map = self.client().await.cluster_at(u64::MAX).await.expect("the cluster exists");
+        let store = map.nodes.values().map(|member| member.store).max();
+        self.client_with(Token::default().within_node(store.expect("it has nodes"))).await
+    }
+
+    async fn client_with(&self, token: Token) -> Client {
         let mut options =
             ClientOptions::new(self.config.cluster.nodes.iter().map(|node| node.address.clone()));
+        options.token = token;
         options.transport = self.network.host("user");
         options.attempt_timeout = Duration::from_millis(500);
         options.deadline = Some(Duration::from_secs(30));

@@ -166,9 +166,10 @@ fn large_files_are_shipped_in_chunks_and_deleted_with_the_job() {
         let refused = client.submit_job(1, plan.clone()).await.expect_err("nothing was uploaded");
         assert!(refused.to_string().contains("are not in the store"), "{refused}");
 
+        let node = cluster.client_of_node().await;
         let stored = async || {
             let range = Range { keys_only: true, ..Range::prefix("_quorate/mapreduce/file/") };
-            client.range(range).await.expect("readable").records.len()
+            node.range(range).await.expect("readable").records.len()
         };
         client.upload_files(7, &contents).await.expect("stored");
         assert_eq!(stored().await, 13);

@@ -24,6 +24,12 @@ pub fn upgrade_command(line: &mut String) {
     }
 }
 
+/// Follows the changelog's step for a recorded configuration, so that `/keys` answers.
+pub fn upgrade_config(lines: &[String]) -> String {
+    let text = lines.join("\n");
+    if text.contains("\napi = ") { text } else { text.replace("[http]", "[http]\napi = \"read\"") }
+}
+
 /// Cuts the cursors in today's output at the `@`, as the changelog says.
 pub fn cut_cursors(output: &str) -> String {
     let cursor = regex::Regex::new(r"(\d:\d+(\+\d+)?)@[0-9a-f]{8}\b").expect("it is valid");

@@ -258,7 +258,8 @@ impl<'a> Replay<'a> {
             }
         };
         let dir = tempfile::tempdir().expect("a temporary directory");
-        fs::write(dir.path().join("cluster.toml"), recording.config.join("\n")).expect("it is written");
+        fs::write(dir.path().join("cluster.toml"), crate::breaks::upgrade_config(&recording.config))
+            .expect("it is written");
         fs::create_dir(dir.path().join("bin")).expect("it is created");
         let binary = binary().canonicalize().expect("the binary exists");
         std::os::unix::fs::symlink(binary, dir.path().join("bin/quorate")).expect("it is created");
@@ -442,7 +443,12 @@ impl<'a> Replay<'a> {
 
     /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.
     async fn get(&self, address: &str, path: &str, authorization: &str) -> io::Result<(i32, String)> {
-        let request = format!("GET {path} HTTP/1.0\r\nAuthorization: {authorization}\r\n\r\n");
+        let header = if authorization == "Bearer " {
+            String::new()
+        } else {
+            format!("Authorization: {authorization}\r\n")
+        };
+        let request = format!("GET {path} HTTP/1.0\r\n{header}\r\n");
         let mut response = self.request(address, &request).await?;
         let mut body = String::new();
         while let Some(line) = response.lines.next_line().await? {

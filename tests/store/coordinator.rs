@@ -174,6 +174,31 @@ pub async fn call_patiently(coordinator: &Port<Incoming>, request: MapReduceRequ
     }
 }
 
+#[test]
+fn the_environment_of_a_job_ends_with_it() {
+    simulate(async || {
+        let store = Store::new();
+        let coordinator = Coordinator::start(&store);
+        for token in 1..=2 {
+            let mut plan = plan();
+            // The first value spans two pieces of the plan.
+            let values = ["é".repeat(200_000), format!("secret-{token}"), format!("secret-{token}")];
+            plan.setup.job.environment = values.map(|value| ("KEY".to_owned(), value)).to_vec();
+            call_patiently(&coordinator.port(), MapReduceRequest::Submit { token, plan: Box::new(plan) })
+                .await;
+        }
+        call_patiently(&coordinator.port(), MapReduceRequest::Cancel { job: JobId(1) }).await;
+        coordinator.stop().await;
+        let journal = store.connect().scan(Default::default()).await.expect("it is read");
+        let stored =
+            Vec::from_iter(journal.iter().map(|record| String::from_utf8_lossy(&record.value))).concat();
+        assert_eq!(["secret-1", "secret-2"].map(|secret| stored.matches(secret).count()), [0, 2]);
+        assert!(stored.matches('é').count() <= 200_000);
+        let coordinator = Coordinator::start(&store);
+        assert_eq!(states(&coordinator.port()).await, [(1, "cancelled"), (2, "running")]);
+    });
+}
+
 fn plan() -> Plan {
     let function = |name: &str| Function::builtin(name, Vec::new());
     let job = Job::new("empty", vec!["in".into()], function("wc"), function("sum"), "out");

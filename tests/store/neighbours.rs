@@ -55,11 +55,12 @@ impl World {
         let root = cluster.client("root-host", |options| options.token = token).await.unwrap();
         let root = root.with_deadline(20 * SECOND);
         if has_users {
+            let first = cluster.client("root-host", |_| {}).await.unwrap();
             for name in USERS {
                 let access =
                     Access { write: [name.to_owned()].into(), admin: name == "root", ..Access::default() };
                 let user = User { token: token_of(name).digest(), access };
-                root.change_cluster(ClusterChange::AddUser { name: name.to_owned(), user }).await.unwrap();
+                first.change_cluster(ClusterChange::AddUser { name: name.to_owned(), user }).await.unwrap();
             }
             root.change_accounts(AccountChange::Enable).await.unwrap();
         }

@@ -1,7 +1,7 @@
 //! The users of a cluster, their tokens and their permissions.
 //!
-//! Tokens are long and random, so a plain hash of them can be public: the users are part of the cluster
-//! [configuration](super::cluster::ClusterMap), which every node has and every user may read.
+//! Tokens are long and random, so a plain hash protects them. The users are part of the cluster
+//! [configuration](super::cluster::ClusterMap), which every node has.
 //!
 //! Begin reading at `rights`, which authorizes every request. The other modules supply its inputs: key permissions,
 //! passwords and roles, login tokens, and token rotation.
@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 pub use self::accounts::{
     Account, AccountChange, AccountError, Accounts, MAX_NAME_BYTES, Permission, ROOT, Roster, Secret,
 };
+#[doc(hidden)]
+pub use self::login::LastUses;
 #[doc(hidden)]
 pub use self::password::{PASSWORD_COSTS, PasswordHash};
 #[doc(hidden)]
@@ -35,6 +37,7 @@ mod login;
 mod password;
 mod permissions;
 mod ranges;
+mod revocations;
 mod rights;
 mod rotation;
 
@@ -160,6 +163,12 @@ impl Token {
     #[doc(hidden)]
     pub fn represented(&self) -> Option<&str> {
         self.text.strip_prefix(ON_BEHALF)
+    }
+
+    /// Whether it is a token or a password that proves who its sender is.
+    #[doc(hidden)]
+    pub fn is_secret(&self) -> bool {
+        !self.is_empty() && self.represented().is_none()
     }
 
     /// Returns the secret as text.

@@ -25,6 +25,7 @@ use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::ticks::every;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::store_size::TotalLimit;
+use crate::logic::access::{Principal, Rights};
 use crate::logic::capacity::Capacity;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
@@ -186,9 +187,10 @@ impl Admin {
                 let map = self.router.as_deref().and_then(Router::map);
                 let of_archives = map.map(|map| Sharding::new(map.shards).shard_of(ARCHIVE_KEYS.as_bytes()));
                 let archives = of_archives.zip(self.wall_clock.clone());
-                let is_for_user = caller.user().is_some();
-                status(spec, self.etcd_ports.clone(), self.capacities.clone(), archives, is_for_user)
-                    .boxed_local()
+                let user = caller.user().map(|_| {
+                    (self.router.as_deref().map(Router::rights).unwrap_or_default(), caller.principal())
+                });
+                status(spec, self.etcd_ports.clone(), self.capacities.clone(), archives, user).boxed_local()
             }
             AdminRequest::Replicas { shards } => replicas(self.spec.clone(), shards).boxed_local(),
             AdminRequest::TransferLeader { to } => transfer(ports, self.spec.node, to).boxed_local(),
@@ -316,12 +318,13 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
 }
 
 /// Builds the status of the node. `archives` is the shard that stores the archive records, and the node's wall clock.
+/// `user` is the client, unless it may see everything.
 async fn status(
     spec: AdminSpec,
     mut etcd_ports: BTreeMap<ShardId, String>,
     capacities: Option<Capacities>,
     archives: Option<(ShardId, WallClock)>,
-    is_for_user: bool,
+    user: Option<(Arc<Rights>, Principal)>,
 ) -> AdminResult {
     let mut shards = Vec::with_capacity(spec.shards.len());
     for ports in hosted(&spec) {
@@ -344,7 +347,7 @@ async fn status(
         }
         shards.push(status);
     }
-    let status = NodeStatus {
+    let mut status = NodeStatus {
         node: spec.node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: spec.level,
@@ -355,7 +358,11 @@ async fn status(
         notes: spec.notes.into_iter().chain(spec.host_state.note()).collect(),
         shards,
     };
-    Ok(AdminReply::Status(if is_for_user { status.without_keys() } else { status }))
+    if let Some((rights, principal)) = user {
+        status.hide_locks(&rights, &principal);
+        status = status.without_keys();
+    }
+    Ok(AdminReply::Status(status))
 }
 
 /// Explains why the cluster uses a lower feature level than this node supports, or that the cluster has already passed

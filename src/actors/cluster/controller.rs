@@ -629,6 +629,8 @@ fn hide_users(router: &Router, reader: &str, map: &mut ClusterMap) {
     if router.users().borrow().get(reader).is_none_or(|user| user.access.etcd_rules) {
         map.users.retain(|name, _| name == reader);
     }
+    // An operator may have chosen a token that can be guessed from its digest.
+    map.users.iter_mut().filter(|(name, _)| *name != reader).for_each(|(_, user)| user.token.clear());
 }
 
 fn answer(map: ClusterMap) -> AdminReply {

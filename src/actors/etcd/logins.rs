@@ -45,7 +45,7 @@ impl Gateway {
     }
 
     pub(super) fn principal(&self, credentials: &Credentials, rights: &Rights) -> Result<Principal, Status> {
-        self.spec.policy.identify(credentials, rights, self.spec.router.oldest_login_ms())
+        self.spec.policy.identify(credentials, rights, |token| self.spec.router.user_in(rights, token))
     }
 
     /// Authenticates a client, and checks that it has the permission `need`.
@@ -81,7 +81,7 @@ impl Gateway {
         AuthenticateRequest { name, password }: AuthenticateRequest,
     ) -> Result<AuthenticateResponse, Status> {
         self.catch_up().await;
-        if !self.needs_login() {
+        if self.spec.policy.ignores_passwords && !self.needs_login() {
             return Err(Status::AUTH_NOT_ENABLED);
         }
         let router = &self.spec.router;
@@ -112,9 +112,10 @@ impl CallContext<'_> {
 
     fn verify_with(self, rights: &Rights) -> Result<(), Status> {
         let needs_login = self.gateway.spec.policy.needs_login(rights);
+        let has_token = self.credentials.is_some_and(|it| !it.token.is_empty());
         match self.principal {
             Principal::Anonymous if needs_login => Err(REPEAT),
-            Principal::User(_) | Principal::Unlisted if !needs_login => Err(REPEAT),
+            Principal::User(_) | Principal::Unlisted if !needs_login && !has_token => Err(REPEAT),
             principal => Ok(rights.decide(principal, Need::Status)?),
         }
     }
@@ -169,11 +170,6 @@ impl CallContext<'_> {
         let rights = self.gateway.spec.router.rights();
         let is_user = self.principal.login().is_some_and(|login| rights.user(&login.name).is_some());
         if error == Status::INVALID_TOKEN && is_user { REPEAT } else { error }
-    }
-
-    /// Whether the client is anonymous but has sent a token. This node may not know yet that authentication is enabled.
-    pub(super) fn may_be_user(self) -> bool {
-        *self.principal == Principal::Anonymous && self.credentials.is_some_and(|it| !it.token.is_empty())
     }
 
     /// Returns the error for a request that a node has denied.

@@ -525,15 +525,7 @@ impl<'a> CallContext<'a> {
     }
 
     async fn call(self, action: Action) -> Result<Answer, Status> {
-        let spare = self.may_be_user().then(|| Box::new(action.clone()));
-        let mut outcome = self.send(action).await?;
-        if let (Err(ClerkError::PermissionDenied(_)), Some(action)) = (&outcome, spare)
-            && let Some(principal) = self.identify_again()?
-        {
-            outcome = Box::pin(CallContext { principal: &principal, ..self }.send(*action)).await?;
-            return Ok(outcome?);
-        }
-        outcome.map_err(|error| match error {
+        self.send(action).await?.map_err(|error| match error {
             ClerkError::PermissionDenied(_) => self.denial(),
             error => error.into(),
         })

@@ -57,6 +57,11 @@ pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure
     })
 }
 
+/// Like [`find`], for the directory that directly contains the lines.
+pub(super) fn lines_in(root: &Path) -> Result<Result<Archive, ArchiveError>, Failure> {
+    Ok(Archive::open(&store_at(root, &Arc::default())?, None))
+}
+
 /// Returns the name of the line if `path` is the directory of a line.
 pub(super) fn line_of(path: &Path) -> Option<&str> {
     let is_bucket = medium::is_url(path) && path.components().count() <= 2;

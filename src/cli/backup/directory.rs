@@ -19,7 +19,7 @@ use crate::cli::{output, times};
 use crate::maintenance::archive::{ArchiveError, Line};
 use crate::maintenance::backup::falls::Sequel;
 use crate::maintenance::backup::series::{self, Entry, Label, Totals};
-use crate::maintenance::backup::{BackupError, falls, trailer};
+use crate::maintenance::backup::{BackupError, falls, trailer, unix_ms_of};
 use crate::node::exit::{self, Failure};
 
 /// The number of files that are read at the same time. In a bucket, each takes a round trip.
@@ -88,6 +88,19 @@ pub(super) fn entries(found: &[Found]) -> Vec<Entry> {
         Some(Entry { name: found.name.clone(), date: found.date?, totals, label })
     };
     found.iter().filter_map(entry).collect()
+}
+
+/// Returns the entry of one backup in a directory, whatever its name is, unless it cannot be read or has no date.
+pub(super) fn entry_of(medium: &dyn Medium, directory: &Path, file: &Path) -> Result<Option<Entry>, Failure> {
+    let files = medium.list(directory).map_err(|error| medium.failure("list", directory, &error))?;
+    let entry = files.into_iter().find(|(name, _)| file.file_name() == Some(name.as_ref())).and_then(
+        |(name, size)| {
+            let (totals, label) = trailer::describe(size, |offset| medium.read(file, offset)).ok()?;
+            let date = names::date(&name).or_else(|| Some(unix_ms_of(medium.read(file, 0).ok()?)? / 1000))?;
+            Some(Entry { name, date, totals, label })
+        },
+    );
+    Ok(entry)
 }
 
 /// Prints the backups of a directory, and the lines of its archive.

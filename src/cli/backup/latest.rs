@@ -123,6 +123,18 @@ pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choic
     Err(Failure::new(if had_outage { exit::UNAVAILABLE } else { exit::REFUSED }, text))
 }
 
+/// Whether a line has later states of the cluster of a backup, or of a cluster that was restored in its place.
+pub(super) fn continues(line: &Line, backup: &Entry) -> Result<bool, ArchiveError> {
+    let Some((_, last_ms)) = line.index.reach_ms() else { return Ok(false) };
+    let about = line.about()?;
+    Ok(match relation(backup, line, &about) {
+        // The date of a backup has whole seconds. A line that ends within that second may have earlier users.
+        Relation::Earlier => last_ms >= (backup.date + 1) * 1000,
+        Relation::Replaced => about.is_restored && about.cluster == backup.totals.cluster,
+        Relation::Later | Relation::Other => false,
+    })
+}
+
 /// Compares a backup with a line that has a base.
 fn relation(backup: &Entry, line: &Line, about: &About) -> Relation {
     let runs = &line.index.runs;

@@ -33,6 +33,7 @@ const MAX_NAMES: usize = 20;
 pub(super) fn to_stdout(consistency: Consistency, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let progress = Progress::bar("saving", 0);
     let report = |keys: u64, all: u64| progress.set_of(keys, all, format!("{keys} keys"));
+    crate::cli::output::make_private();
     let mut out = Target::Stream(Box::new(BufWriter::new(io::stdout())));
     let saved = cluster.run(async |client| {
         let client = client.with_consistency(consistency);

@@ -18,6 +18,14 @@ pub(super) fn http_rules(given: &Given, urls: &Urls) -> Result<HttpRules, Failur
     })
 }
 
+/// How long etcd accepts a token by default.
+pub(super) const DEFAULT_TOKEN_TTL_MS: i64 = 300_000;
+
+/// Whether each use of a token extends its life. That holds for etcd's simple tokens.
+pub(super) fn use_extends_tokens(given: &Given) -> bool {
+    given.list("auth-token").first().is_none_or(|provider| provider != "jwt")
+}
+
 /// Returns the flag that limits the life of a token, and that time in milliseconds.
 pub(super) fn token_ttl(given: &Given) -> Result<Option<(&'static str, i64)>, Failure> {
     let options = given.list("auth-token");

@@ -63,7 +63,7 @@ TLS for clients, and with the prefix peer- between members:
   --cipher-suites NAME,...   --tls-min-version TLS1.2   --tls-max-version TLS1.3   --self-signed-cert-validity 1
 
 Other restrictions:
-  --enable-grpc-gateway=false   --host-whitelist HOST,...   --peer-skip-client-san-verification=false
+  --enable-grpc-gateway=false   --host-whitelist HOST,...   --peer-skip-client-san-verification
 
 Limits and log:
   --quota-backend-bytes N   --max-request-bytes 1572864   --max-txn-ops 128   --election-timeout 1000

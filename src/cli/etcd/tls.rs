@@ -209,7 +209,7 @@ impl Files<'_> {
             ..self.protocols.clone()
         };
         let client = if is_for_peers { side.pair(given, "client-")? } else { None };
-        let checks_addresses = is_for_peers && given.is_off("peer-skip-client-san-verification")?;
+        let checks_addresses = is_for_peers && !given.is_on("peer-skip-client-san-verification")?;
         Ok(PeerFiles { certificate, key, client, authority, rules, checks_addresses })
     }
 

@@ -119,6 +119,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     config.etcd.http_rules = access::http_rules(given, &urls)?;
     config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
     config.etcd.logins_end_trust = true;
+    config.etcd.use_extends_tokens = access::use_extends_tokens(given);
     etcd::check(&config, NodeId(1))?;
     Ok(Member { config, bootstrap, self_signed, places, further_settings })
 }
@@ -207,8 +208,12 @@ impl Settings<'_> {
             None | Some(..4 | 32..) => {}
             Some(cost) => self.set("etcd.password_cost", "bcrypt-cost", cost),
         }
-        if let Some((flag, ttl_ms)) = access::token_ttl(self.given)? {
-            self.set_within_range("etcd.token_ttl_ms", flag, ttl_ms);
+        match access::token_ttl(self.given)? {
+            Some((flag, ttl_ms)) => self.set_within_range("etcd.token_ttl_ms", flag, ttl_ms),
+            None => {
+                let (section, key) = self.section("etcd.token_ttl_ms");
+                section.entry(key).or_insert(access::DEFAULT_TOKEN_TTL_MS.into());
+            }
         }
         // Replicas are always compared, so etcd's switches have nothing to turn on.
         for flag in ["compact-hash-check-time", "corrupt-check-time"] {
@@ -288,5 +293,46 @@ impl Settings<'_> {
             });
             Failure::usage(lines.collect::<Vec<_>>().join("\n"))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config_of(line: &str) -> Config {
+        let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
+        translate(&mut Given::of_words(&words).expect("valid flags")).expect("a valid member").config
+    }
+
+    #[test]
+    fn login_tokens_expire_as_in_etcd() {
+        for (line, expected) in [
+            ("", (300_000, true)),
+            ("--auth-token-ttl 7", (7000, true)),
+            ("--auth-token jwt,priv-key=key", (300_000, false)),
+        ] {
+            let etcd = config_of(line).etcd;
+            assert_eq!((etcd.token_ttl_ms, etcd.use_extends_tokens), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_peer_url_needs_a_user_unless_a_client_url_would_serve_its_callers() {
+        for (clients, peer, needs_user) in [
+            ("http://127.0.0.1:2379", "127.0.0.1", false),
+            ("http://127.0.0.1:2379,http://192.0.2.1:2379", "192.0.2.1", false),
+            ("http://0.0.0.0:2379", "127.0.0.1", false),
+            ("http://127.0.0.1:2379", "192.0.2.1", true),
+            ("http://127.0.0.1:2379 --listen-metrics-urls http://0.0.0.0:2381", "0.0.0.0", true),
+            ("unix://etcd.sock:0", "127.0.0.1", true),
+            ("https://192.0.2.1:2379 --auto-tls", "192.0.2.1", true),
+        ] {
+            let line = format!(
+                "--listen-peer-urls http://{peer}:2380 --advertise-client-urls http://a:2379 \
+                 --listen-client-urls {clients}"
+            );
+            assert_eq!(etcd::peer_urls_need_user(&config_of(&line), NodeId(1)), needs_user, "{line}");
+        }
     }
 }

@@ -6,6 +6,7 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::hangup;
 use crate::cli::output::warn;
 use crate::cli::text::parse_size;
+use crate::net::transport::for_node;
 use crate::node::config::{Config, SecurityConfig};
 use crate::node::exit::{self, Failure};
 use crate::node::mapreduce::worker::{self, WorkerOptions};
@@ -37,7 +38,7 @@ pub(super) struct Args {
     /// Host name under which other workers reach this one, if it differs from --listen
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// Allow unencrypted connections from other machines
+    /// Without certificates, let other accounts and machines connect without credentials
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
@@ -59,7 +60,7 @@ impl Args {
         let target = self.cluster.target()?;
         let certificates = target.certificates.clone().unwrap_or_default();
         check_exposure(&self.listen, &SecurityConfig { certificates, insecure: self.insecure })?;
-        let transport = target.transport()?;
+        let transport = for_node(target.transport()?, self.insecure);
         if target.certificates.is_some() && transport.certificate_expiry().is_none() {
             return Err(Failure::usage(
                 "a worker needs the certificates of a node: set --certificates to a directory with ca.crt, tls.crt and \

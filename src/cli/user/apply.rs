@@ -14,7 +14,7 @@ use crate::logic::cluster::ClusterChange;
 use crate::net::token_file;
 use crate::node::exit::{self, Failure};
 
-/// Every user can read the digests of all tokens, and so could guess a short one.
+/// A short token could be guessed from its digest, which backups contain.
 const MIN_TOKEN_BYTES: usize = 32;
 const MAX_TOKEN_BYTES: usize = 256;
 

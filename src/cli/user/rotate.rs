@@ -27,7 +27,7 @@ use crate::node::exit::{self, Failure};
   quorate user rotate backend --overlap 1h     the clients have an hour to get the new token
   quorate user rotate backend --output token   replace the token in this file
 
-Do not save the token with `>`: the shell would first empty the file, and may let other users read it.")]
+Do not save the token with `>`: the shell would first empty the file.")]
 pub(super) struct Args {
     /// Name of the user
     name: String,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use crate::cli::output::{print, unwritable, warn};
+use crate::cli::output::{make_private, print, unwritable, warn};
 use crate::cli::role::shown;
 use crate::logic::access::{Roster, Token};
 use crate::logic::terminal::field;
@@ -117,6 +117,7 @@ pub(super) fn print_token(
     mut object: Value,
 ) -> Result<u8, Failure> {
     let Some(file) = file else {
+        make_private();
         object["token"] = token.expose().into();
         return print(json, token.expose(), &object);
     };

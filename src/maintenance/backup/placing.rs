@@ -8,6 +8,7 @@ use super::loading::Shards;
 use super::port_move::PortMove;
 use super::{BackupError, HALF_RESTORED, MARKER, Reader, is_backup_id, misplaced_part, users};
 use crate::client::Client;
+use crate::logic::access::Roster;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
@@ -21,6 +22,8 @@ pub(crate) struct Options {
     pub port_move: Option<PortMove>,
     /// The highest revision that clients may have seen, besides those of the backup. `None` if that is unknown.
     pub seen_revision: Option<Revision>,
+    /// The users that the cluster had after the backup, the oldest first. What they lack stays revoked.
+    pub later_users: Vec<Roster>,
 }
 
 impl Options {

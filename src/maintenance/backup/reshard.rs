@@ -141,7 +141,7 @@ impl Reshard<'_> {
     }
 
     fn options(&self) -> Options {
-        Options { port_move: self.port_move.clone(), seen_revision: Some(0) }
+        Options { port_move: self.port_move.clone(), seen_revision: Some(0), ..Options::default() }
     }
 
     /// Makes each old shard refuse its clients. That fails if the shard is writable again.

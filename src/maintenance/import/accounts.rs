@@ -13,9 +13,9 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{AuthStatusResponse, Empty, RolesResponse, SnapshotResponse, UsersResponse};
 use crate::logic::etcd::status::Status;
 use crate::maintenance::backup::users;
-use crate::maintenance::load::{NO_LOGINS, Summary, temporary_file};
+use crate::maintenance::load::{Summary, temporary_file};
 use crate::net::etcd::EtcdClient;
-use crate::node::exit::Failure;
+use crate::node::exit::{self, Failure};
 
 /// How long etcd may take for the next part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,32 +37,42 @@ pub(super) async fn add(client: &Client, keys: &Keyspace, stored: &Stored) -> Re
     Ok(Added { summary, has_logins: stored.is_enabled, revision: stored.revision })
 }
 
-/// Like [`add`], for a running etcd. If that does not give its users away, the result only has a warning.
+/// Like [`add`], for a running etcd. See [`of_running`] for one that does not give its users away.
 pub(super) async fn add_running(
     client: &Client,
     keys: &Keyspace,
     etcd: &EtcdClient,
 ) -> Result<Added, Failure> {
-    let (stored, warning) = of_running(etcd).await;
+    let (stored, warning) = of_running(client, etcd).await?;
     let mut added = add(client, keys, &stored).await?;
     added.summary.warnings.extend(warning);
     Ok(added)
 }
 
 /// Returns the users and roles of a running etcd, or else none and a warning.
-pub(super) async fn of_running(etcd: &EtcdClient) -> (Stored, Option<String>) {
+///
+/// # Errors
+/// If the keys would then lose the protection of etcd's authentication.
+pub(super) async fn of_running(
+    client: &Client,
+    etcd: &EtcdClient,
+) -> Result<(Stored, Option<String>), Failure> {
     let reason = match download(etcd).await {
-        Ok(stored) => return (stored, None),
+        Ok(stored) => return Ok((stored, None)),
         Err(reason) => reason,
     };
-    let mut warning = format!(
+    if etcd.has_authentication().await && !client.roster(false).await?.accounts.is_enabled {
+        let text = format!(
+            "etcd has authentication enabled, but its users and roles cannot be read: {reason}. Nothing was imported. \
+             Import as the user root, or from a snapshot; or first add users here, and run `quorate user logins on`"
+        );
+        return Err(Failure::new(exit::REFUSED, text));
+    }
+    let warning = format!(
         "the users and roles of etcd were not imported: {reason}. They come with an import as the user root, or from \
          a snapshot"
     );
-    if etcd.has_authentication().await {
-        warning = format!("{warning}. etcd has authentication enabled, but {NO_LOGINS}");
-    }
-    (Stored::default(), Some(warning))
+    Ok((Stored::default(), Some(warning)))
 }
 
 /// Why a running etcd does not give its users and roles.

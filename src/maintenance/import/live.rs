@@ -87,7 +87,7 @@ pub(crate) async fn check_running(
         page.into_iter().for_each(|kv| preview.add(kv));
     }
     let listed: LeaseLeasesResponse = etcd.call(Method::LeaseLeases, &Empty {}).await?;
-    let (stored, warning) = accounts::of_running(etcd).await;
+    let (stored, warning) = accounts::of_running(client, etcd).await?;
     let mut summary = preview.finish(client, listed.leases.len() as u64, &stored).await?;
     summary.warnings.extend(warning);
     Ok(summary)

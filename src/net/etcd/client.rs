@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use super::grpc::MEDIA_TYPE;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
+use crate::logic::etcd::proto::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::logic::etcd::status::{Code, Status};
 use crate::net::tls::explain_handshake;
 use crate::net::transport::Transport;
@@ -187,15 +187,17 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// Whether etcd has authentication enabled. A client without a password may be the user in its certificate, and
-    /// etcd 3.4 has no `AuthStatus`. But only an etcd with authentication refuses a login as failed.
+    /// Whether etcd may have authentication enabled. A client without a password may be the user in its certificate.
     pub(crate) async fn has_authentication(&self) -> bool {
-        if self.login.is_some() {
-            return !self.token.borrow().is_empty();
+        if let Ok(status) = self.call::<AuthStatusResponse>(Method::AuthStatus, &Empty {}).await {
+            return status.enabled;
         }
+        // etcd 3.4 lacks that call, and later versions keep it from ordinary users.
         let nobody = AuthenticateRequest::default().encode_to_vec();
-        let answer = self.call_once(Method::Authenticate, &nobody).await;
-        answer.is_err_and(|status| status == Status::AUTH_FAILED)
+        !self
+            .call_once(Method::Authenticate, &nobody)
+            .await
+            .is_err_and(|status| status == Status::AUTH_NOT_ENABLED)
     }
 
     /// Makes a call with one response.

@@ -107,8 +107,8 @@ struct Connection {
     port: Arc<EtcdPort>,
     remote: Rc<str>,
     usage: Rc<ConnectionUsage>,
-    /// The common name of the client's verified certificate.
-    common_name: Option<String>,
+    /// What the connection proves. Each call adds its token.
+    credentials: Credentials,
     backlog: Rc<Backlog>,
     entrance: Entrance,
 }
@@ -174,13 +174,13 @@ impl EtcdPort {
             opened = Box::pin(self.open(arrival, over_limit, entrance)) => opened,
         };
         match opened {
-            Ok((reader, writer, common_name)) => {
+            Ok((reader, writer, credentials)) => {
                 let port = self.clone();
                 let client = remote.clone();
                 let report = move || port.report(&client, &Fault::Stalled, "ended a call at the etcd port");
                 let backlog = Rc::new(Backlog::new(self.spec.memory.clone(), report));
                 let connection =
-                    Connection { port: self.clone(), remote, usage, common_name, backlog, entrance };
+                    Connection { port: self.clone(), remote, usage, credentials, backlog, entrance };
                 connection.run(reader, writer).await;
             }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
@@ -199,18 +199,19 @@ impl EtcdPort {
         }
     }
 
-    /// Returns both sides of a connection that can be served, and the common name of the client's certificate.
+    /// Returns both sides of a connection that can be served, and what it proves about the client.
     async fn open(
         &self,
         arrival: transport::Arrival,
         over_limit: Option<usize>,
         entrance: Entrance,
-    ) -> Result<(Reader, Corked, Option<String>), Fault> {
+    ) -> Result<(Reader, Corked, Credentials), Fault> {
         if let Some(limit) = over_limit {
             return Err(Fault::TooMany(limit));
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
         let (plain, _) = arrival.opening.await.map_err(lost)?;
+        let is_stranger = plain.security == transport::Security::Client;
         let (mut stream, common_name) = match &self.spec.tls {
             Some(tls) if entrance.has_tls => timeout(self.spec.handshake_timeout, tls.accept(plain))
                 .await
@@ -234,7 +235,11 @@ impl EtcdPort {
             let _ = timeout_at(self.started_at + START_TIMEOUT, probe).await;
             self.has_started.store(true, Ordering::Relaxed);
         }
-        Ok((reader, Corked::new(stream.writer), common_name))
+        Ok((
+            reader,
+            Corked::new(stream.writer),
+            Credentials { common_name, is_stranger, ..Credentials::default() },
+        ))
     }
 
     /// Runs a call until its time is over. A call that waits for other clients ends when the node stops.
@@ -392,7 +397,7 @@ impl Connection {
         };
         let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
         let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
-        let credentials = Credentials { token, common_name: self.common_name.clone(), is_json };
+        let credentials = Credentials { token, is_json, ..self.credentials.clone() };
         let needs_leader = header(HAS_LEADER) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests = Requests::new(body, method, is_json, spec)

@@ -3,17 +3,17 @@
 //! [`admit`] authorizes a request where it enters the node. The KV server then checks that the request belongs to its
 //! shard, and that the cluster can execute it.
 //!
-//! The store contains the catalog, which includes password hashes. Clients see an empty value for its key
-//! ([`conceal`]), and cannot compare that value in a transaction. Watches and history reads omit all reserved keys
-//! anyway.
+//! The reserved keys of the store contain password hashes, and the environments and files of jobs. Clients do not get
+//! them ([`conceal`]), and cannot compare their values in a transaction. Watches and history reads omit them anyway.
 
 use crate::logic::access::{Denial, Need, Principal, Rights};
-use crate::logic::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
+use crate::logic::cluster::{CATALOG_KEY, CatalogChange, MAP_KEY, MemberChange, RESERVED_KEYS};
 use crate::logic::features::Level;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Record, Target, Txn};
+use crate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Range, Record, Target, Txn};
 use crate::messages::admin::{ARCHIVE_KEYS, AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
+use crate::messages::mapreduce::MapReduceRequest;
 
 /// Why a request is not executed. Repeating it does not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +78,10 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
     match body {
         RequestBody::Write { command, .. } => Need::Command(command),
         RequestBody::Read { op, .. } => Need::Op(op),
+        // A worker gets the environment and the files of every job.
+        RequestBody::MapReduce(MapReduceRequest::Report(_) | MapReduceRequest::Download { .. }) => {
+            Need::Administer
+        }
         RequestBody::MapReduce(_) => Need::Jobs,
         RequestBody::ReadIndex | RequestBody::WitnessedReadIndex(_) => Need::Operate,
         RequestBody::Admin(request) => match request {
@@ -113,7 +117,7 @@ pub(crate) fn need_of_change(request: u64, change: &CatalogChange, rights: &Righ
     }
 }
 
-/// Checks that a request may be executed, and excludes the catalog from the comparisons of a transaction.
+/// Checks that a request may be executed, and excludes the reserved keys from the comparisons of a transaction.
 pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Rights) -> Result<(), Refusal> {
     if changes_reserved(request) {
         return Err(Refusal::ReservedKeys);
@@ -123,54 +127,82 @@ pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Right
     }
     require(rights, principal, need_of(&request.body, rights))?;
     match &mut request.body {
-        RequestBody::Write { command: Command::Txn(txn), .. } => spare_catalog(txn),
-        RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } => spare_catalog(txn),
-        RequestBody::Read { op: Op::Txn(txn), .. } => spare_catalog(txn),
+        RequestBody::Write { command: Command::Txn(txn), .. } => spare_reserved(txn),
+        RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } => spare_reserved(txn),
+        RequestBody::Read { op: Op::Txn(txn), .. } => spare_reserved(txn),
         _ => Ok(()),
     }
 }
 
-/// Takes the catalog out of the ranges whose values a transaction compares.
-fn spare_catalog(txn: &mut Txn) -> Result<(), Refusal> {
-    let key = CATALOG_KEY.as_bytes();
+/// Takes the reserved keys out of the ranges whose values a transaction compares.
+fn spare_reserved(txn: &mut Txn) -> Result<(), Refusal> {
+    let first = RESERVED_KEYS.as_bytes();
     let mut rests = Vec::new();
     for compare in txn.compare.iter_mut().filter(|compare| matches!(compare.target, Target::Value(_))) {
-        if compare.key == key {
+        if compare.key.starts_with(first) {
             return Err(Refusal::ReservedKeys);
         }
-        if compare.key < key && compare.range_end > key {
-            rests.push(Compare { key: [key, &[0]].concat().into(), ..compare.clone() });
-            compare.range_end = key.into();
+        if compare.key < first && compare.range_end > first {
+            rests.push(Compare { key: Range::prefix(first).end, ..compare.clone() });
+            compare.range_end = first.into();
         }
     }
     txn.compare.extend(rests.into_iter().filter(|rest| rest.key < rest.range_end));
     txn.then.iter_mut().chain(&mut txn.or_else).try_for_each(|op| match op {
-        Op::Txn(nested) => spare_catalog(nested),
+        Op::Txn(nested) => spare_reserved(nested),
         _ => Ok(()),
     })
 }
 
-/// Blanks the value of the catalog in an answer for a client. Also removes archive records from a listing: clients of
-/// earlier releases expect no reserved key in a cluster with several shards, and would mistake it for their own.
-pub(crate) fn conceal(answer: &mut Answer) {
-    fn conceal_in(result: &mut OpResult) {
-        let records: &mut [Record] = match result {
-            OpResult::Record(record) => record.as_mut_slice(),
-            OpResult::Records { records, .. } | OpResult::Selected { records, .. } => records,
-            OpResult::Txn { results, .. } => return results.iter_mut().for_each(conceal_in),
-            _ => return,
-        };
-        records.iter_mut().filter(|record| record.key == CATALOG_KEY).for_each(|record| record.value.clear());
+/// Which of the reserved keys a client may read.
+#[derive(Clone, Copy)]
+pub(crate) enum Insight {
+    None,
+    /// The cluster maps and the records of archives, which a backup needs.
+    Cluster,
+    /// All, as a node may.
+    All,
+}
+
+/// Removes from an answer the value of the catalog, and the reserved keys that its client may not read. A plain listing
+/// never has the records of archives: clients of 0.8.0 expect no reserved key in a cluster with several shards.
+pub(crate) fn conceal(answer: &mut Answer, insight: Insight) {
+    fn is_shown(record: &mut Record, insight: Insight) -> bool {
+        if !record.key.starts_with(RESERVED_KEYS.as_bytes()) {
+            return true;
+        }
+        if record.key == CATALOG_KEY {
+            record.value.clear();
+        }
+        match insight {
+            Insight::None => false,
+            Insight::Cluster => {
+                [MAP_KEY, ARCHIVE_KEYS].iter().any(|start| record.key.starts_with(start.as_bytes()))
+            }
+            Insight::All => true,
+        }
+    }
+    fn conceal_in(result: &mut OpResult, insight: Insight) {
+        match result {
+            OpResult::Record(record) => drop(record.take_if(|record| !is_shown(record, insight))),
+            OpResult::Records { records, .. } | OpResult::Selected { records, .. } => {
+                records.retain_mut(|record| is_shown(record, insight));
+            }
+            OpResult::Txn { results, .. } => {
+                results.iter_mut().for_each(|result| conceal_in(result, insight))
+            }
+            _ => {}
+        }
     }
     if let Answer::Kv(reply) = answer {
         if let OpResult::Records { records, .. } = &mut reply.result {
             records.retain(|record| !record.key.starts_with(ARCHIVE_KEYS.as_bytes()));
         }
-        conceal_in(&mut reply.result);
+        conceal_in(&mut reply.result, insight);
     } else if let Answer::Admin(admin) = answer
         && let AdminReply::Backup { reply, .. } = &mut **admin
     {
-        conceal_in(&mut reply.result);
+        conceal_in(&mut reply.result, insight);
     }
 }
 
@@ -256,7 +288,7 @@ mod tests {
             Answer::Kv(crate::logic::kv::op::Reply { revision: 1, result })
         };
         let mut answer = listing(&["A", &format!("{ARCHIVE_KEYS}a1"), "a"]);
-        conceal(&mut answer);
+        conceal(&mut answer, Insight::All);
         assert_eq!(answer, listing(&["A", "a"]));
     }
 

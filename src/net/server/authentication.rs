@@ -1,6 +1,7 @@
-//! Keeps strangers from the main port while logins are on, even if no certificates tell nodes from clients.
+//! Decides who a caller of the main port is. A token or a password is always checked, and binds its caller.
 //!
-//! Without certificates, a node is known by the ID of its data directory. The clients within a node send that ID, too.
+//! Without certificates, the transport tells trusted callers from strangers. Among the trusted ones, a node is known by
+//! the ID of its data directory. The clients within a node send that ID, too.
 
 use std::sync::atomic::Ordering;
 
@@ -40,7 +41,7 @@ impl Router {
 
     /// Whether a client on such a connection must be a user; `None` while that is not known.
     pub(crate) fn needs_user(&self, security: Security) -> Option<bool> {
-        if security == Security::Plain && self.context.needs_certificates.load(Ordering::Relaxed) {
+        if security == Security::Plain && self.context.needs_user.load(Ordering::Relaxed) {
             Some(true)
         } else {
             self.has_logins()
@@ -57,9 +58,16 @@ pub(in crate::net) async fn identify(
     remote: &str,
     hello: &Hello,
 ) -> Result<(Option<Login>, Authentication), OpenError> {
+    if security == Security::Client
+        && let Admission::Refused(reason) = admission
+    {
+        return Err(OpenError::Tls(std::io::Error::new(std::io::ErrorKind::PermissionDenied, reason)));
+    }
     let mut authentication = Authentication::Known;
+    let has_secret = hello.node.is_none() && hello.token.is_secret();
     if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
-        let needs_user = admission.needs_user() || router.wait_until(|| router.needs_user(security)).await;
+        let needs_user =
+            has_secret || admission.needs_user() || router.wait_until(|| router.needs_user(security)).await;
         if !needs_user {
             authentication = Authentication::Unproven(hello.store);
         } else if hello.store != 0 {
@@ -69,7 +77,7 @@ pub(in crate::net) async fn identify(
             security = Security::Client;
         }
     }
-    if security != Security::Client || hello.node.is_some() || hello.token.is_empty() {
+    if !has_secret {
         return Ok((identify_within(router, security, hello)?, authentication));
     }
     router.replayed().await;

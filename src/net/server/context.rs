@@ -29,8 +29,8 @@ pub(crate) struct NodeContext {
     pub(crate) passwords: super::passwords::Passwords,
     /// Whether clients may have certificates that would be accepted as node certificates, as in etcd's setups.
     pub(crate) shares_authority: AtomicBool,
-    /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
-    pub(crate) needs_certificates: AtomicBool,
+    /// Whether a client without a certificate must be a user, because the etcd port would not serve it either.
+    pub(crate) needs_user: AtomicBool,
     /// The budgets for the connections of clients. The assembly of the node sets them.
     pub(crate) memory: OnceLock<Arc<Memory>>,
     /// The configured `limits.max_txn_ops` of each data shard, for refusals that precede the KV server.
@@ -52,7 +52,7 @@ impl NodeContext {
             #[cfg(feature = "server")]
             passwords: Default::default(),
             shares_authority: AtomicBool::new(false),
-            needs_certificates: AtomicBool::new(false),
+            needs_user: AtomicBool::new(false),
             memory: OnceLock::new(),
             max_txn_ops: OnceLock::new(),
             listening: OnceLock::new(),

@@ -32,8 +32,8 @@ pub(super) async fn check(
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "the certificate of the other side is not valid for its address {address}; add that to its subjectAltName, or \
-         set --peer-skip-client-san-verification"
+        "the certificate of the caller is not valid for its address {address}; add that to its subjectAltName, or \
+         start the members with --peer-skip-client-san-verification"
     )))
 }
 

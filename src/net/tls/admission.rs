@@ -14,7 +14,8 @@ pub(crate) enum Admission {
     Accepted,
     /// The authority of clients has not signed it, so the client must log in, even while logins are off.
     NeedsUser,
-    /// That authority has signed it, but it is revoked or lacks an allowed name. No password makes up for that.
+    /// That authority has signed it, but it is revoked or lacks an allowed name. No password makes up for that. With
+    /// [`Security::Client`], it is not valid for the address of the connection, and does not admit a member either.
     Refused(io::Error),
     /// It is the certificate of a node, but the acceptor has not checked it. It counts as refused wherever these rules
     /// apply.

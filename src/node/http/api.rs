@@ -38,7 +38,7 @@ use self::pool::Pool;
 use self::watch::Watchers;
 use super::activity::Activity;
 use super::connection::Room;
-use super::{AppState, Remote, has_local_host, identify};
+use super::{AppState, HOW_TO_LOG_IN, Remote, identify};
 use crate::client::named::Replays;
 use crate::client::{Client, ClientOptions, RelayingNode, Revision, ShardId, Sharding};
 use crate::logic::access::{Need, Principal};
@@ -158,13 +158,13 @@ async fn serve(
     replays: &Replays,
     request: Request,
 ) -> Result<Response, Error> {
-    check_site(&state, security, &request)?;
+    check_site(&state, &request)?;
     let (head, body) = request.into_parts();
     let principal = identify(&state, security, remote, &head.headers).await;
     let Some(principal) = principal.filter(|principal| is_known(&state, principal)) else {
         return Err(Error::refused(
             StatusCode::UNAUTHORIZED,
-            "the credentials are missing or not valid; give a bearer token, or the name and password of a user",
+            format!("the credentials are missing or not valid; {HOW_TO_LOG_IN}"),
         ));
     };
     let mut parameters = Parameters::of(head.uri.query().unwrap_or_default())?;
@@ -238,19 +238,20 @@ fn is_known(state: &AppState, principal: &Principal) -> bool {
     state.shared.router.rights().decide(principal, Need::Status).is_ok()
 }
 
+/// Returns the response to a request whose host may be the name of a web site.
+pub(super) fn foreign_host() -> Response {
+    let text = "without certificates, this node answers only to localhost, IP addresses and the host of its own \
+                address; add this name to http.hosts";
+    Error::refused(StatusCode::MISDIRECTED_REQUEST, text).into_response()
+}
+
+pub(super) const OFF: &str = "the API is off; set http.api to \"read\" or \"write\"";
+
 /// Refuses what another web site makes a browser send. The browser would add the password of its user.
-fn check_site(state: &AppState, security: Security, request: &Request) -> Result<(), Error> {
+fn check_site(state: &AppState, request: &Request) -> Result<(), Error> {
     if state.shared.config.http.api == HttpApi::Off {
         // Not 404, which says that a key does not exist.
-        return Err(Error::refused(
-            StatusCode::FORBIDDEN,
-            "the API is off; set http.api to \"read\" or \"write\"",
-        ));
-    }
-    if security == Security::Plain && !has_local_host(state, request) {
-        let text = "without certificates, keys are served only at localhost and IP addresses; add this name to \
-                    http.hosts";
-        return Err(Error::refused(StatusCode::MISDIRECTED_REQUEST, text));
+        return Err(Error::refused(StatusCode::FORBIDDEN, OFF));
     }
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
     let host = request.uri().authority().map(|it| it.as_str()).or(header(HOST.as_str()));

@@ -1,4 +1,4 @@
-//! The first keys with a prefix, which the web page shows while `http.api` is off, and what its user may read.
+//! The first keys with a prefix, the sizes of folders, and what the user of a page may read.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
-use super::{AppState, NODE_TIMEOUT, Refusal, has_local_host, unavailable};
+use super::{AppState, NODE_TIMEOUT, Refusal, api, unavailable};
 use crate::client::Client;
 use crate::client::level::json_of_name;
 use crate::client::sizes::Tally;
@@ -18,7 +18,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{Range, Record};
 use crate::messages::clerk::Asker;
-use crate::net::transport::Security;
+use crate::node::config::HttpApi;
 
 /// Maximum number of listings at a time, so that open pages leave room for health checks.
 pub(super) const MAX_LISTINGS: usize = 16;
@@ -34,11 +34,10 @@ const MAX_READ_BYTES: usize = 1 << 20;
 /// Answers `/keys?prefix=HEX`.
 pub(super) async fn list(
     State(state): State<Arc<AppState>>,
-    Extension(security): Extension<Security>,
     Extension(asker): Extension<Asker>,
     request: Request,
 ) -> Result<impl IntoResponse, Refusal> {
-    check_host(&state, security, &request)?;
+    check_api(&state)?;
     let principal = asker.principal.clone();
     let Some(prefix) = request.uri().query().and_then(|query| hex::read(query.strip_prefix("prefix=")?))
     else {
@@ -62,12 +61,9 @@ pub(super) async fn list(
     Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
 }
 
-/// Without TLS, refuses unknown host names, even with `security.insecure`: a web site cannot reach the main port, so it
-/// must not get the keys through this port.
-fn check_host(state: &AppState, security: Security, request: &Request) -> Result<(), Refusal> {
-    if security == Security::Plain && !has_local_host(state, request) {
-        let text = "Without certificates, keys are shown only at localhost, IP addresses and http.hosts.\n";
-        return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
+fn check_api(state: &AppState) -> Result<(), Refusal> {
+    if state.shared.config.http.api == HttpApi::Off {
+        return Err((StatusCode::FORBIDDEN, format!("{}\n", api::OFF)));
     }
     Ok(())
 }
@@ -75,11 +71,10 @@ fn check_host(state: &AppState, security: Security, request: &Request) -> Result
 /// Answers `/page/sizes?prefix=HEX&separator=HEX` with the sizes of the largest folders and keys below the prefix.
 pub(super) async fn sizes(
     State(state): State<Arc<AppState>>,
-    Extension(security): Extension<Security>,
     Extension(asker): Extension<Asker>,
     request: Request,
 ) -> Result<impl IntoResponse, Refusal> {
-    check_host(&state, security, &request)?;
+    check_api(&state)?;
     let parts =
         request.uri().query().and_then(|query| query.strip_prefix("prefix=")?.split_once("&separator="));
     let Some((prefix, separator)) =

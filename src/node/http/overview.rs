@@ -10,11 +10,12 @@ use tokio::time::Instant;
 
 use super::{AppState, with_paths};
 use crate::client::{Client, Limited};
+use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
-use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
+use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus, may_see_lock};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::monitoring::cluster_status::{
     NodeResponse, ask_all, ask_statuses, leaders, shards, step, transaction_totals,
@@ -33,7 +34,7 @@ const MAX_LOCKS: usize = 1000;
 const MAX_NAMES: usize = 8;
 
 /// The newest result, with the time at which it was determined.
-pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
+pub(super) type Cache = Mutex<Option<(Instant, Arc<Value>)>>;
 
 /// Returns the cluster map and the status of all nodes.
 pub(super) async fn ask(state: &AppState, names_clients: bool) -> Result<(ClusterMap, Survey), ClerkError> {
@@ -49,11 +50,29 @@ pub(super) async fn ask(state: &AppState, names_clients: bool) -> Result<(Cluste
     Ok((map, survey))
 }
 
-/// Returns the data of the page as JSON.
-pub(super) async fn json(state: &AppState) -> Arc<str> {
+/// Returns the data of the page as JSON, with the locks and jobs that the principal may see.
+pub(super) async fn json(state: &AppState, principal: &Principal) -> String {
+    let all = cached(state).await;
+    if state.is_administrator(principal) {
+        return all.to_string();
+    }
+    let rights = state.shared.router.rights();
+    let mut value = Value::clone(&all);
+    if let Some(Value::Array(locks)) = value.get_mut("locks") {
+        locks.retain(|lock| lock["name"].as_str().is_some_and(|name| may_see_lock(&rights, principal, name)));
+    }
+    if let Some(Value::Array(jobs)) = value.get_mut("jobs")
+        && rights.decide(principal, Need::Jobs).is_err()
+    {
+        jobs.clear();
+    }
+    value.to_string()
+}
+
+async fn cached(state: &AppState) -> Arc<Value> {
     let mut last = state.overview.lock().await;
-    if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
-        return text.clone();
+    if let Some((_, value)) = last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+        return value.clone();
     }
     // All users share the result, so it names no client.
     let (asked, jobs) = tokio::join!(ask(state, false), state.client.jobs());
@@ -71,9 +90,7 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
         }
         Err(error) => json!({"error": error.to_string()}),
     };
-    let text: Arc<str> = value.to_string().into();
-    *last = Some((Instant::now(), text.clone()));
-    text
+    last.insert((Instant::now(), Arc::new(value))).1.clone()
 }
 
 fn overview(

@@ -65,7 +65,7 @@ use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
 use crate::net::NetSettings;
 use crate::net::handshake::Identity;
 use crate::net::server::router::Router;
-use crate::net::transport::{TcpTransport, Transport};
+use crate::net::transport::{TcpTransport, Transport, for_node};
 use crate::node::assembly::server::{Server, probe};
 use crate::node::config::settings::progress_timeout;
 use crate::node::exit::{Failure, UNAVAILABLE, no_thread};
@@ -151,6 +151,7 @@ impl Worker {
                 options.listen
             )));
         }
+        options.transport = for_node(options.transport, false);
         probe(&*options.transport, &options.listen).await?;
         if options.cluster.is_empty() {
             options.cluster = find_cluster(&options).await?;

@@ -174,7 +174,8 @@ impl Rights {
         let user = credential.and_then(|Credential { user, secret }| {
             self.users.get(user).filter(|user| user.secret == secret || user.earlier.contains(&secret))
         });
-        let is_admin = !self.has_logins || user.is_some_and(|user| user.roles.contains(ROOT));
+        let is_admin =
+            (!self.has_logins && credential.is_none()) || user.is_some_and(|user| user.roles.contains(ROOT));
         let may =
             |access, directory| is_admin || user.is_some_and(|user| self.permits(user, access, directory));
         match request {

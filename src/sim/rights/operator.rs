@@ -45,8 +45,12 @@ pub(super) fn token() -> Token {
 }
 
 pub(super) async fn client(shared: &Shared) -> Client {
+    client_with(shared, token()).await
+}
+
+async fn client_with(shared: &Shared, token: Token) -> Client {
     let client = shared.cluster.start_client("operator", |options| {
-        options.token = token();
+        options.token = token;
         options.stateless = true;
         options.deadline = Some(PATIENCE);
         options.attempt_timeout = Duration::from_secs(1);
@@ -56,7 +60,6 @@ pub(super) async fn client(shared: &Shared) -> Client {
 
 /// Adds the first users, roles and keys.
 pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Broken> {
-    let client = client(shared).await;
     let user = |user, secret| Change::AddUser(Credential { user, secret }, None);
     let mut changes = vec![
         Change::AddUser(OPERATOR, None),
@@ -80,8 +83,10 @@ pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Brok
         changes.push(Change::AddToken(Credential { user: USERS[1], secret: Secret::Token(3) }));
     }
     changes.extend(has_logins.then_some(Change::Logins(true)));
-    for change in changes {
-        let made = make_at_native_port(shared, &client, change).await;
+    let (first, client) = (client_with(shared, Token::default()).await, client(shared).await);
+    for (number, change) in changes.into_iter().enumerate() {
+        // The first two changes make the operator's token that of an administrator.
+        let made = make_at_native_port(shared, if number < 2 { &first } else { &client }, change).await;
         made.map_err(|error| (LIVENESS, format!("{change:?} fails without faults: {error}")))?;
     }
     publish(shared, &client).await;

@@ -242,16 +242,10 @@ impl Caller {
     async fn log_in(&mut self, etcd: &EtcdClient, served: Served<'_>) -> Result<(), Status> {
         let (name, password) = self.token.password().expect("only a client with a password logs in");
         let request = AuthenticateRequest { name, password: String::from_utf8_lossy(&password).into_owned() };
-        match etcd.call::<AuthenticateResponse>(Method::Authenticate, &request).await {
-            Ok(response) => {
-                self.token = Token::from(&*response.token);
-                served(None);
-                Ok(())
-            }
-            // As etcd's clients do, it goes on without a token.
-            Err(status) if status == Status::AUTH_NOT_ENABLED => Ok(()),
-            Err(status) => Err(status),
-        }
+        let response: AuthenticateResponse = etcd.call(Method::Authenticate, &request).await?;
+        self.token = Token::from(&*response.token);
+        served(None);
+        Ok(())
     }
 
     async fn send_http(&mut self, Call { request, name, served }: Call<'_>) -> Result<(), CallError> {

@@ -14,6 +14,7 @@ use super::history::{History, RESTORED};
 use super::model::{Credential, Request};
 use super::{RECOVERY, Shared, Signal, operator, outages};
 use crate::logic::access::Token;
+use crate::logic::clerk_error::ClerkError;
 use crate::maintenance::backup::{self, BackupError, Target};
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::run::{Broken, LIVENESS};
@@ -106,10 +107,11 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
     let cluster = &shared.cluster;
     let began = Instant::now();
     let controller = outages::controller(cluster);
-    // A new cluster needs no credentials, so an operator may give none. The next attempt may need them.
-    let mut token = if shared.chance(0.5) { Token::default() } else { operator::token() };
+    // A new cluster knows no token. An attempt that has turned logins on leaves the next one in need of it.
+    let mut has_token = shared.chance(0.5);
     let mut is_repeated = false;
     loop {
+        let token = if has_token { operator::token() } else { Token::default() };
         let client = cluster.start_client("operator", |options| options.token = token).await;
         match backup::restore(&client, bytes, &|_| {}).await {
             Ok(_) => break,
@@ -118,9 +120,11 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
             Err(error) if began.elapsed() > RECOVERY => {
                 return Err((LIVENESS, format!("a restore still fails: {error}")));
             }
-            Err(error) => cluster.watch().note(Who::World, Kind::Failed, format!("restore: {error}")),
+            Err(error) => {
+                has_token ^= matches!(error, BackupError::Cluster(ClerkError::PermissionDenied(_)));
+                cluster.watch().note(Who::World, Kind::Failed, format!("restore: {error}"));
+            }
         }
-        token = operator::token();
         is_repeated = true;
         sleep(Duration::from_millis(300)).await;
     }

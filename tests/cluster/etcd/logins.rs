@@ -97,8 +97,10 @@ async fn page(address: &str, path: &str, name: &str, password: &str) -> u16 {
 #[tokio::test]
 async fn no_port_serves_what_the_etcd_port_denies_and_none_shows_a_hash() {
     let (port, http) = (Port::reserve(), Port::reserve());
-    let more =
-        format!("{QUICK}[http]\naddress = \"{}\"\n[log]\nlevel = \"info,quorate=debug\"", http.of("{id}"));
+    let more = format!(
+        "{QUICK}[http]\napi = \"read\"\naddress = \"{}\"\n[log]\nlevel = \"info,quorate=debug\"",
+        http.of("{id}")
+    );
     let cluster = Cluster::start(2, &port.config(&more));
     let (etcd, early) = (Etcd::connect(&port.of(1)).await, cluster.client().await);
     early.put("a", "1").await.expect("written");
@@ -162,7 +164,7 @@ async fn no_port_serves_what_the_etcd_port_denies_and_none_shows_a_hash() {
     let is_empty = Compare::new(CATALOG_KEY, Target::Value("".into()));
     let only = |compare| Command::Txn(Txn { compare: vec![compare], ..Txn::default() });
     assert!(matches!(root.write(only(is_empty.clone())).await, Err(Error::Invalid(_))));
-    let around = Compare { key: "_quorate/cluster/c".into(), ..is_empty }.every();
+    let around = Compare { key: "_".into(), ..is_empty }.every();
     let reply = root.write(only(around)).await.expect("compared");
     assert!(matches!(reply.result, OpResult::Txn { succeeded: true, .. }), "the catalog does not count");
     let listed = serde_json::to_string(&root.roster(false).await.expect("listed")).expect("JSON");
@@ -288,6 +290,54 @@ async fn a_flood_of_wrong_passwords_waits_for_itself() {
     tokio::select! {
         _ = flood => panic!("the flood has ended"),
         passed = others => assert!(passed < 500, "the login and the put have waited for {passed} guesses"),
+    }
+}
+
+#[tokio::test]
+async fn an_import_without_the_users_needs_a_cluster_with_logins() {
+    let ((_source, etcd, port), (cluster, here, _port)) = join(single_node(QUICK), single_node(QUICK)).await;
+    set_up(&etcd).await;
+    grant(&log_in(&etcd, "root").await, "READ", "\0", "\0").await;
+    let import = |more: &[&str], user: &str| {
+        let url = format!("http://{}", port.of(1));
+        let words = ["import", "--from-etcd", &url, "--etcd-user", OPS, "--timeout", "60s"];
+        let mut command = common::quorate(&cluster.addresses, &[&words, more].concat());
+        command.env("QUORATE_USER", user).env("QUORATE_PASSWORD", password(user));
+        common::run(command.env("ETCDCTL_PASSWORD", password(OPS)))
+    };
+    for more in [&["--check"][..], &["--idle", "1s"]] {
+        let (code, _, error) = import(more, "");
+        assert!(code == Some(1) && error.contains("Import as the user root"), "{code:?} {error}");
+    }
+    assert!(here.keys(range("secret", "")).await.is_empty(), "the cluster is still open, and empty");
+    here.call("auth/user/add", json!({"name": "root", "password": password("root")})).await;
+    here.call("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    here.call("auth/enable", json!({})).await;
+    let (code, _, error) = import(&["--idle", "1s"], "root");
+    assert!(code == Some(0) && error.contains("were not imported"), "{code:?} {error}");
+    assert_eq!(log_in(&here, "root").await.keys(range("secret", "")).await, ["secret"]);
+}
+
+#[tokio::test]
+async fn a_password_binds_its_user_at_every_port_while_logins_are_off() {
+    let (port, http) = (Port::reserve(), Port::reserve());
+    let more = format!("{QUICK}[http]\napi = \"read\"\naddress = \"{}\"", http.of(1));
+    let cluster = Cluster::start_without_launcher(1, &port.config(&more)).await;
+    let etcd = Etcd::connect(&port.of(1)).await;
+    set_up(&etcd).await;
+    log_in(&etcd, "root").await.call("auth/disable", json!({})).await;
+    assert_eq!(etcd.keys(range("secret", "")).await, ["secret"]);
+    assert_eq!(
+        log_in(&etcd, OPS).await.try_call("kv/range", range("secret", "")).await,
+        Err(DENIED.to_owned())
+    );
+    let guess = etcd.try_call("auth/authenticate", json!({"name": OPS, "password": "guess"})).await;
+    assert!(guess.is_err_and(|error| error.contains("authentication failed")));
+    for (password, status) in [(password(OPS), 403), ("guess".to_owned(), 401)] {
+        assert_eq!(page(&http.of(1), "/v1/kv/secret", OPS, &password).await, status);
+        assert!(is_denied(
+            native(&cluster, Token::of_password(OPS, password.as_bytes())).await.get("secret").await
+        ));
     }
 }
 

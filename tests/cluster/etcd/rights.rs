@@ -1,7 +1,7 @@
 //! A change of rights holds from its acknowledgement on: through restarts, partitions, restores and upgrades.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::wait::{wait_for, wait_until};
 use common::{Cluster, Reserved};
@@ -285,7 +285,8 @@ async fn the_secret_of_tokens_is_random_and_in_no_backup_log_or_answer() {
         Some(0)
     );
     let ops = native(&cluster, token(&etcd, OPS).await.as_str().into()).await;
-    let map = ops.get(MAP_KEY).await.expect("read").expect("released clients read the map there");
+    assert_eq!(ops.get(MAP_KEY).await, Ok(None), "it has the digests of all tokens");
+    let map = root(&cluster).await.get(MAP_KEY).await.expect("read").expect("a backup reads the maps there");
     let roster = root(&cluster).await.roster(true).await.expect("the users");
     let shown = [
         std::fs::read(file).expect("the backup"),
@@ -463,12 +464,19 @@ async fn both_flags_of_etcd_let_tokens_expire() {
         let member = machine.start("default", &line);
         let etcd = member.client(client).await;
         set_up(&etcd).await;
-        let ops = log_in(&etcd, OPS).await;
-        let is_expired =
-            async || ops.try_call("kv/range", range("a", "")).await == Err(INVALID_TOKEN.to_owned());
-        wait_until(flags, is_expired).await;
+        let (busy, idle) = (log_in(&etcd, OPS).await, log_in(&etcd, "root").await);
+        let began = Instant::now();
+        let mut answer = Ok(Default::default());
+        while answer.is_ok() && began.elapsed() < Duration::from_secs(7) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            answer = busy.try_call("kv/range", range("a", "")).await;
+        }
+        tokio::time::sleep(Duration::from_secs(7).saturating_sub(began.elapsed())).await;
+        assert_eq!(idle.try_call("kv/range", range("a", "")).await, Err(INVALID_TOKEN.to_owned()), "{flags}");
+        answer.err()
     };
-    join(expire("--auth-token-ttl 1"), expire("--auth-token jwt,priv-key=key,ttl=1s")).await;
+    let ends = join(expire("--auth-token-ttl 6"), expire("--auth-token jwt,priv-key=key,ttl=6s")).await;
+    assert_eq!(ends, (None, Some(INVALID_TOKEN.to_owned())), "only a simple token lives while it is used");
 }
 
 #[tokio::test]

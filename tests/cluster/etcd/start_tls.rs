@@ -272,7 +272,8 @@ async fn keys_page(machine: &Machine, address: &str, dir: &str, user: &str) -> O
     let transport = client_transport(TcpTransport::shared(), &machine.path(dir)).expect("valid files");
     let mut stream = transport.dial(address).await.ok()?;
     let login = b64(format!("{user}:secret"));
-    let request = format!("GET /keys?prefix=61 HTTP/1.0\r\nAuthorization: Basic {login}\r\n\r\n");
+    let login = if user.is_empty() { String::new() } else { format!("Authorization: Basic {login}\r\n") };
+    let request = format!("GET /v1/kv/a HTTP/1.0\r\n{login}\r\n");
     stream.writer.write_all(request.as_bytes()).await.ok()?;
     stream.writer.flush().await.ok()?;
     let mut start = [0; 12];
@@ -303,10 +304,14 @@ async fn the_rules_for_the_certificates_of_clients_hold_at_the_peer_port_and_the
              --listen-client-urls https://{secure},http://{plain} --election-timeout 300 --bcrypt-cost 4 \
              --peer-cert-file {name}/peer.crt --peer-key-file {name}/peer.key --peer-trusted-ca-file both.crt \
              --cert-file {name}/peer.crt --key-file {name}/peer.key --trusted-ca-file ca.crt \
-             --client-cert-allowed-hostname app.test --client-crl-file revoked.der"
+             --client-cert-allowed-hostname app.test --client-crl-file revoked.der \
+             --peer-skip-client-san-verification"
         )
     };
-    machine.write("web.toml", format!("storage.segment_bytes = 4194304\nhttp.address = '{web}'\n"));
+    machine.write(
+        "web.toml",
+        format!("storage.segment_bytes = 4194304\nhttp.address = '{web}'\nhttp.api = 'read'\n"),
+    );
     let first =
         machine.start("a", &format!("{} QUORATE_ETCD_SETTINGS=web.toml", line("a", peer, secure, plain)));
     let etcd = first.client(plain).await;
@@ -421,7 +426,7 @@ ClientTLSInfo:
 }
 
 #[tokio::test]
-async fn a_peer_must_come_from_a_host_of_its_certificate_if_the_flag_says_so() {
+async fn a_peer_must_come_from_a_host_of_its_certificate_unless_a_flag_says_otherwise() {
     let machine = Machine::new();
     let reserved = Reserved::addresses(2);
     let [peer, client] = &reserved.addresses[..] else { unreachable!() };
@@ -432,10 +437,11 @@ async fn a_peer_must_come_from_a_host_of_its_certificate_if_the_flag_says_so() {
         authority.issue(dir, dir, hosts, serial);
     }
     for is_skipped in [true, false] {
+        let flag = if is_skipped { "--experimental-peer-skip-client-san-verification" } else { "" };
         let line = format!(
             "--listen-peer-urls https://{peer} --initial-advertise-peer-urls https://{peer} --election-timeout 100 \
              --listen-client-urls http://{client} --peer-cert-file own/peer.crt --peer-key-file own/peer.key \
-             --peer-trusted-ca-file ca.crt --experimental-peer-skip-client-san-verification={is_skipped}"
+             --peer-trusted-ca-file ca.crt {flag}"
         );
         let member = machine.start("one", &line);
         member.client(client).await.call("kv/put", put("a", "1")).await;
@@ -445,8 +451,10 @@ async fn a_peer_must_come_from_a_host_of_its_certificate_if_the_flag_says_so() {
         if is_skipped {
             assert_eq!(get(&machine, peer, "far", "60s"), Ok("1".to_owned()));
         } else {
-            assert!(get(&machine, peer, "far", "1s").is_err());
-            member.logs("is not valid for its address 127.0.0.1").await;
+            let reason = "is not valid for its address 127.0.0.1";
+            let refusal = get(&machine, peer, "far", "60s").expect_err("it comes from another host");
+            assert!(refusal.contains(reason), "{refusal}");
+            member.logs(reason).await;
         }
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! The requests change nothing that a later one depends on: most of them fail after they were allowed.
 
+mod secrets;
+
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
@@ -330,8 +332,12 @@ async fn try_http(address: &str, token: &Token, route: &str) -> bool {
         route => route,
     };
     let mut stream = TcpStream::connect(address).await.expect("it listens");
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\n\r\n", token.expose());
+    let login = if token.is_empty() {
+        String::new()
+    } else {
+        format!("Authorization: Bearer {}\r\n", token.expose())
+    };
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{login}\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.expect("a response");
@@ -362,10 +368,9 @@ fn token_of(column: &str) -> Token {
 impl Node {
     async fn start(more: &str) -> Node {
         let ports = [Port::reserve(), Port::reserve()];
-        let more = format!("{more}\n[http]\naddress = \"{}\"", ports[1].of(1));
+        let more = format!("{more}\n[http]\napi = \"write\"\naddress = \"{}\"", ports[1].of(1));
         let cluster = Cluster::start_without_launcher(1, &ports[0].config(&more)).await;
-        let options = quorate::ClientOptions { token: token_of("admin"), ..cluster.options() };
-        let admin = Client::connect(options).await.expect("the client starts");
+        let admin = cluster.client().await;
         let change = async |change| admin.change_accounts(change).await.expect("it is changed");
         let grant = async |user: &str, role: &str| {
             change(AccountChange::GrantRole { user: user.to_owned(), role: role.to_owned() }).await;
@@ -411,7 +416,9 @@ impl Node {
         }
         // `Observe` answers when the election has a leader.
         admin.put("led/1", "").await.expect("written");
-        change(AccountChange::Enable).await;
+        let options = quorate::ClientOptions { token: token_of("admin"), ..cluster.options() };
+        let admin = Client::connect(options).await.expect("the client starts");
+        admin.change_accounts(AccountChange::Enable).await.expect("logins are on");
         Node { cluster, etcd: ports[0].of(1), http: ports[1].of(1), admin, _ports: ports }
     }
 
@@ -489,7 +496,7 @@ async fn tokens_and_passwords_may_do_what_the_table_says() {
     for caller in &callers {
         differences.extend(node.differences(caller, |rule| caller.is_allowed(rule)).await);
     }
-    // While logins are off, every client is an administrator.
+    // While logins are off, the node's own account is an administrator.
     node.admin.change_accounts(AccountChange::Disable).await.expect("they are off");
     let anybody = caller("admin", "anybody", Token::default());
     differences.extend(node.differences(&anybody, |rule| anybody.is_allowed(rule)).await);

@@ -133,7 +133,7 @@ class Cluster:
 
     def add_http_port(self) -> list[str]:
         """Adds the port for monitoring to the configuration. Returns its address on each node."""
-        return self._add_port("http", "")
+        return self._add_port("http", 'api = "read"\n')
 
     def _add_port(self, section: str, settings: str) -> list[str]:
         port = self._reserve_address().partition(":")[2]

@@ -277,7 +277,9 @@ def reshard(r: Recording) -> None:
 
 def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
     """`commands` are those with the option --json. The tour must run them all."""
-    with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=SHARDS, extra=CONFIG) as r:
+    with record(
+        program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=SHARDS, extra=f'api = "read"\n{CONFIG}'
+    ) as r:
         r.start()
         for part in (
             keys,

@@ -320,7 +320,15 @@ async fn run_job(pool: Rc<WorkerPool>, plan: Plan) -> Result<Report, Box<dyn Err
     let ended = pool.cluster().watch().now();
     let history = client.job_history(job).await?;
     let maps = client.job(job).await?.status.counters.get("sim", "maps");
-    let coordinator = client.get("_quorate/mapreduce/coordinator").await?;
+    // Only a node may read the keys of the coordinator.
+    let stores = client.cluster().await?.nodes.into_values().map(|member| member.store);
+    let token =
+        quorate::internal::logic::access::Token::default().within_node(stores.max().unwrap_or_default());
+    let node = pool
+        .cluster()
+        .client("user", |options| (options.token, options.deadline) = (token, Some(RECOVERY)))
+        .await?;
+    let coordinator = node.get("_quorate/mapreduce/coordinator").await?;
     let coordinator_elections = coordinator.map_or(0, |coordinator| coordinator.version);
     Ok(Report { parts, history, maps, coordinator_elections, ended })
 }

@@ -1,8 +1,14 @@
 //! Determines who a client is.
 
-use quorate_logic::access::{Denial, Need, Principal, Rights, Token};
+use quorate_logic::access::{Denial, Login, Need, Principal, Rights, Token};
 
-use super::status::Status;
+use super::status::{Code, Status};
+
+const STRANGER: Status = Status::fixed(
+    Code::Unauthenticated,
+    "authentication required: only the node's own account and root need no credentials; log in, as with `etcdctl \
+     --user NAME`, as a user that one of them has added with `quorate user add`",
+);
 
 /// What a client has presented.
 #[derive(Clone, Debug, Default)]
@@ -12,6 +18,8 @@ pub struct Credentials {
     pub common_name: Option<String>,
     /// Whether the call is in JSON, where etcd ignores the certificate.
     pub is_json: bool,
+    /// Whether the client is another account or machine, and the port does not trust every caller.
+    pub is_stranger: bool,
 }
 
 impl Credentials {
@@ -36,6 +44,8 @@ pub struct Policy {
     pub has_users: bool,
     /// Whether every verified certificate gives all keys of the port.
     pub trusts_certificates: bool,
+    /// Whether `Authenticate` only reports that logins are off, as in etcd. Clients then go on without a token.
+    pub ignores_passwords: bool,
 }
 
 impl Policy {
@@ -44,19 +54,19 @@ impl Policy {
         self.has_users || rights.has_logins() != Some(false)
     }
 
-    /// Returns who a client is. A token overrides a certificate. See [`Rights::user_of`] for `oldest_ms`.
+    /// Returns who a client is. A token is always checked, with `user_of`, and overrides a certificate.
     pub fn identify(
         self,
         credentials: &Credentials,
         rights: &Rights,
-        oldest_ms: u64,
+        user_of: impl FnOnce(&Token) -> Option<Login>,
     ) -> Result<Principal, Status> {
-        if !self.needs_login(rights) {
-            return Ok(Principal::Anonymous);
-        }
         if !credentials.token.is_empty() {
-            let login = rights.user_of(&credentials.token, oldest_ms).ok_or(Status::INVALID_TOKEN)?;
-            return Ok(Principal::User(login.clone()));
+            return user_of(&credentials.token).map(Principal::User).ok_or(Status::INVALID_TOKEN);
+        }
+        if !self.needs_login(rights) {
+            let is_trusted = !credentials.is_stranger || credentials.common_name.is_some();
+            return if is_trusted { Ok(Principal::Anonymous) } else { Err(STRANGER) };
         }
         match &credentials.common_name {
             Some(_) if self.trusts_certificates => Ok(Principal::Certified),

@@ -564,7 +564,7 @@ impl Accounts {
     }
 
     /// Writes the ranges of an account's roles to its user.
-    fn derive(&self, users: &mut Users, name: &str) {
+    pub(super) fn derive(&self, users: &mut Users, name: &str) {
         let (Some(account), Some(user)) = (self.users.get(name), users.get_mut(name)) else { return };
         let ranges = |allows: fn(&Permission) -> bool| {
             let permissions = account.roles.iter().filter_map(|role| self.roles.get(role)).flatten();

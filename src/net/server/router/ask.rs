@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
 use crate::net::outbound::{Outbound, SendError};
-use crate::net::server::admission::conceal;
+use crate::net::server::admission::{Insight, conceal};
 
 /// The recipient of a response, in this process or behind a connection.
 #[derive(Clone, Debug)]
@@ -34,8 +35,15 @@ impl Responder {
     pub fn tell(&self, mut response: Response) -> Result<(), SendError> {
         match self {
             Responder::Local(client) => client.send(response).map_err(|_| SendError::Closed),
-            Responder::Remote { outbound, .. } => {
-                response.result.iter_mut().for_each(conceal);
+            Responder::Remote { outbound, user, .. } => {
+                let insight = match user {
+                    Some(_) => Insight::None,
+                    None if outbound.auth().is_some_and(|auth| auth.principal == Principal::Node) => {
+                        Insight::All
+                    }
+                    None => Insight::Cluster,
+                };
+                response.result.iter_mut().for_each(|answer| conceal(answer, insight));
                 outbound.try_send(response)
             }
         }

@@ -1,13 +1,14 @@
 //! The users and roles by which a node authorizes requests, and whether they are up to date.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Router;
-use crate::logic::access::{Login, Need, Permissions, Principal, Rights, Token, Users};
+use crate::logic::access::{LastUses, Login, Need, Permissions, Principal, Rights, Token, Users};
 
 /// What a node knows of rights.
 #[derive(Default)]
@@ -21,6 +22,8 @@ pub(super) struct RightsState {
     is_replaying: AtomicBool,
     /// How long the token of a login is valid; 0: without a limit.
     token_ttl_ms: AtomicU64,
+    /// Present if that time counts from the last use of a token at this node.
+    last_uses: OnceLock<Mutex<LastUses>>,
 }
 
 /// The authorization context of a connection: the principal, and the cluster map by which its requests were allowed.
@@ -77,9 +80,17 @@ impl Router {
     }
 
     /// Sets the names of the etcd ports and the lifetime of tokens. This must precede the first map.
-    pub(crate) fn configure_rights<'a>(&self, ports: impl IntoIterator<Item = &'a str>, token_ttl_ms: u64) {
+    pub(crate) fn configure_rights<'a>(
+        &self,
+        ports: impl IntoIterator<Item = &'a str>,
+        token_ttl_ms: u64,
+        use_extends_tokens: bool,
+    ) {
         self.access.rights.send_replace(Arc::new(Rights::with_ports(ports)));
         self.access.token_ttl_ms.store(token_ttl_ms, Ordering::Relaxed);
+        if use_extends_tokens {
+            self.access.last_uses.get_or_init(Mutex::default);
+        }
     }
 
     /// Replaces the rights with those of a map and the newest catalog. The caller must hold the lock of the peers.
@@ -177,17 +188,26 @@ impl Router {
         self.wait_until(|| (!self.is_replaying()).then_some(())).await;
     }
 
-    /// Returns the Unix time in milliseconds of the oldest login whose token is valid.
-    pub(crate) fn oldest_login_ms(&self) -> u64 {
-        match self.access.token_ttl_ms.load(Ordering::Relaxed) {
-            0 => 0,
-            ttl_ms => now_ms().saturating_sub(ttl_ms),
-        }
-    }
-
     /// Returns the user of a token.
     pub(crate) fn user_of(&self, token: &Token) -> Option<Login> {
-        self.rights().user_of(token, self.oldest_login_ms()).cloned()
+        self.user_in(&self.rights(), token)
+    }
+
+    /// Like [`user_of`](Self::user_of), by these rights.
+    pub(crate) fn user_in(&self, rights: &Rights, token: &Token) -> Option<Login> {
+        let ttl_ms = self.access.token_ttl_ms.load(Ordering::Relaxed);
+        if ttl_ms == 0 {
+            return rights.user_of(token, 0).cloned();
+        }
+        let now_ms = now_ms();
+        let oldest_ms = now_ms.saturating_sub(ttl_ms);
+        let Some(uses) = self.access.last_uses.get() else {
+            return rights.user_of(token, oldest_ms).cloned();
+        };
+        let is_in_use = uses.lock().is_used_since(token, oldest_ms);
+        let login = rights.user_of(token, if is_in_use { 0 } else { oldest_ms })?;
+        uses.lock().note(token, now_ms, oldest_ms);
+        Some(login.clone())
     }
 
     /// Returns a token for a user that has just given its password; see [`Rights::token_for`].
