@@ -18,6 +18,9 @@ use crate::url::ObjectUrl;
 /// The metadata key that stores an object's label. It has no hyphen, because Azure allows none in metadata keys.
 const LABEL: Attribute = Attribute::Metadata(Cow::Borrowed("quoratejob"));
 
+/// An object of up to this size crosses even a slow link within the timeout of a query.
+const QUERY_BYTES: usize = 64 << 10;
+
 /// The client of one bucket. Its methods take full URLs in that bucket, block, and retry failed requests.
 #[derive(Clone)]
 pub struct Bucket<'a> {
@@ -91,12 +94,9 @@ impl<'a> Bucket<'a> {
         self.if_present(url, self.call(Work::Query, url, get))
     }
 
-    /// Writes a small object.
+    /// Writes an object with one request.
     pub fn put(&self, url: &str, content: Bytes) -> Result<()> {
-        self.put_as(Work::Query, url, content)
-    }
-
-    pub(crate) fn put_as(&self, work: Work, url: &str, content: Bytes) -> Result<()> {
+        let work = if content.len() <= QUERY_BYTES { Work::Query } else { Work::Part };
         self.call(work, url, move |client, path| {
             let content = content.clone();
             async move { client.objects.put(&path, content.into()).await.map(drop) }

@@ -117,7 +117,7 @@ impl Bucket<'_> {
         match upload {
             _ if missing > 0 => Err(Error::replaced()),
             Some(mut upload) => upload.complete(),
-            None => self.put_as(Work::Part, to, small.into()),
+            None => self.put(to, small.into()),
         }
     }
 }

@@ -92,7 +92,7 @@ pub struct Listing<'a> {
 impl Listing<'_> {
     fn request(&self, mut cursor: Cursor) -> Result<(Cursor, Vec<Entry>)> {
         let client = self.bucket.client.clone();
-        let mut attempts = self.bucket.attempts(Work::Query);
+        let mut attempts = self.bucket.attempts(Work::Listing);
         self.bucket.wait(background::start(async move {
             loop {
                 if let Some(page) = attempts.make(cursor.next_page(&client)).await? {

@@ -20,7 +20,7 @@ pub struct Patience {
     pub silence: Duration,
     /// The idle timeout after a part was sent. The operating system may still be sending the end of the part.
     pub silence_after_part: Duration,
-    /// The idle timeout while the store assembles or copies parts, and for a part that has already timed out once.
+    /// The idle timeout while the store assembles or copies parts, and for a part or a listing that has timed out once.
     pub long_silence: Duration,
     /// How long a request is retried after the store has begun to fail. There is always at least one retry.
     pub outage: Duration,
@@ -49,7 +49,9 @@ impl Patience {
 pub(crate) enum Work {
     /// A request that the store answers immediately.
     Query,
-    /// An upload of several megabytes.
+    /// A page of a listing. It is slow if the store must skip many deleted versions.
+    Listing,
+    /// An upload of up to several megabytes. A proxy or a tunnel may take it at once, and pass it on slowly.
     Part,
     /// The completion of an upload, or a copy of an object.
     Assembly,
@@ -70,7 +72,7 @@ pub(crate) struct Attempts {
 impl Attempts {
     pub(crate) fn new(client: Arc<Client>, patience: Patience, work: Work) -> Self {
         let silence = match work {
-            Work::Query => patience.silence,
+            Work::Query | Work::Listing => patience.silence,
             Work::Part => patience.silence_after_part,
             Work::Assembly | Work::Creation => patience.long_silence,
         };
@@ -111,7 +113,7 @@ impl Attempts {
         let was_silent = reply.fault == Some(Fault::Silent);
         let silent_since = now.checked_sub(self.terms.silence).filter(|_| was_silent);
         self.failing_since.get_or_insert(silent_since.unwrap_or(now));
-        if was_silent && self.work == Work::Part {
+        if was_silent && matches!(self.work, Work::Part | Work::Listing) {
             // The store may only be slow.
             self.terms.silence = self.patience.long_silence;
         }

@@ -124,6 +124,17 @@ fn a_request_is_repeated_after_silence_or_a_late_break() {
 }
 
 #[test]
+fn a_large_object_and_a_listing_get_more_time_after_their_first_timeout() {
+    let server = Server::start(|store, request| {
+        std::thread::sleep(3 * SHORT);
+        store.answer(request)
+    });
+    let bucket = server.open("s3://b").with_patience(Patience { outage: Duration::ZERO, ..HASTY });
+    bucket.put("s3://b/d/k", vec![7; 200_000].into()).expect("written");
+    assert_eq!(bucket.list("s3://b/d/").expect("listed"), [("k".to_owned(), 200_000)]);
+}
+
+#[test]
 fn a_download_continues_after_silence() {
     let server = Server::start(|store, request| {
         let reply = store.answer(request);
