@@ -154,8 +154,9 @@ fn build(url: &ObjectUrl, given: &[(String, String)]) -> object_store::Result<Cl
     Ok(match url.scheme.as_str() {
         "s3" | "s3a" => s3(url, &variables("AWS_", given))?,
         "gs" => {
-            let store =
-                store!(GoogleCloudStorageBuilder::new(), root, options(), variables("GOOGLE_", given))?;
+            // A batch would hide the status of a deletion, such as 429, within a successful reply.
+            let builder = GoogleCloudStorageBuilder::new().with_disable_bulk_delete(true);
+            let store = store!(builder, root, options(), variables("GOOGLE_", given))?;
             Client::cloud(root, Service::Google, store)
         }
         "az" | "abfs" | "abfss" => {

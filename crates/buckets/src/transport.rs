@@ -41,6 +41,9 @@ const METADATA_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 /// The code of an error in XML.
 static CODE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?s)<Error[\s>].*?<Code>([^<]*)<").expect("a regular expression"));
+/// The status of the first reply within a batch.
+static INNER_STATUS: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?m)^HTTP/1\.1 (\d{3})").expect("a regular expression"));
 
 tokio::task_local! {
     static TERMS: Terms;
@@ -177,18 +180,25 @@ impl Transport {
     /// Sends a request, and notes the reply.
     async fn exchange(&self, request: HttpRequest, silence: Duration) -> Result<HttpResponse, HttpError> {
         let is_listing = ["list-type=2", "comp=list"].iter().any(|it| has_parameter(&request, it));
+        let is_batch = has_parameter(&request, "comp=batch");
         let is_write = [Method::PUT, Method::POST].contains(request.method());
         let (mut head, body) = self.send(request, silence).await?.into_parts();
         let mut body = HttpResponseBody::new(Watched { body, silence, timer: None });
         let mut code = headers::text(&head.headers, "x-ms-error-code").to_owned();
+        let mut inner_status = None;
         if is_listing && head.status.is_success() {
             body = mark_keys(&String::from_utf8_lossy(&body.bytes().await?)).into();
         } else if is_write || !head.status.is_success() {
             let bytes = body.bytes().await?;
-            if let Some(found) = CODE.captures(&String::from_utf8_lossy(&bytes)) {
+            let text = String::from_utf8_lossy(&bytes);
+            // Azure deletes an object in a batch of one, whose result is within a successful reply.
+            if is_batch && let Some(found) = INNER_STATUS.captures(&text) {
+                inner_status = found[1].parse().ok();
+            }
+            if let Some(found) = CODE.captures(&text) {
                 code = found[1].to_owned();
                 // S3 sends the status of a long operation before it knows the result.
-                if head.status.is_success() {
+                if head.status.is_success() && !is_batch {
                     head.status = match code.as_str() {
                         "PreconditionFailed" => StatusCode::PRECONDITION_FAILED,
                         _ => StatusCode::INTERNAL_SERVER_ERROR,
@@ -197,7 +207,12 @@ impl Transport {
             }
             body = bytes.into();
         }
-        let reply = Reply { status: Some(head.status), code, fault: None, headers: head.headers.clone() };
+        let reply = Reply {
+            status: inner_status.or(Some(head.status)),
+            code,
+            fault: None,
+            headers: head.headers.clone(),
+        };
         REPLY.with(|last| last.replace(reply));
         Ok(HttpResponse::from_parts(head, body))
     }

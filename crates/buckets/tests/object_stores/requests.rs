@@ -81,6 +81,35 @@ fn a_deletion_is_a_single_request_and_tells_of_a_remaining_version() {
 }
 
 #[test]
+fn a_deletion_has_the_result_that_is_within_its_batch() {
+    for (status, code, expected) in [
+        (202, "", Ok(())),
+        (404, "BlobNotFound", Ok(())),
+        (404, "ContainerNotFound", Err(Kind::NoBucket)),
+        (403, "AuthorizationFailure", Err(Kind::Denied)),
+        (429, "TooManyRequests", Err(Kind::Unavailable)),
+    ] {
+        let error =
+            if code.is_empty() { String::new() } else { format!("<Error><Code>{code}</Code></Error>") };
+        let server = Server::start(move |_, request| {
+            if request.method == "DELETE" {
+                return Reply::Whole(status, Vec::new(), error.clone().into());
+            }
+            let part = format!("HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n{error}", error.len());
+            let body =
+                format!("--p\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\n{part}\r\n--p--\r\n");
+            Reply::Whole(202, Vec::new(), body.into()).with("Content-Type", "multipart/mixed; boundary=p")
+        });
+        for url in ["az://b/k", "gs://b/k"] {
+            server.store.lock().requests.clear();
+            let deleted = server.open(url).delete(url).map(drop).map_err(|error| error.kind());
+            let is_repeated = server.store.lock().requests.len() > 1;
+            assert_eq!((deleted, is_repeated), (expected, status == 429), "{url} {code}");
+        }
+    }
+}
+
+#[test]
 fn an_outage_is_repeated_and_told_from_a_refusal() {
     for (status, code, kind) in [
         (503, "SlowDown", Kind::Unavailable),
