@@ -193,8 +193,9 @@ fn s3(url: &ObjectUrl, variables: &Variables) -> object_store::Result<Client> {
             }
         }
     }
+    let is_express = EXPRESS_SUFFIXES.iter().any(|suffix| url.bucket.ends_with(suffix));
     // On some servers, permissions for a prefix do not cover bulk deletion.
-    let builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
+    let builder = AmazonS3Builder::new().with_disable_bulk_delete(true).with_s3_express(is_express);
     // Building the client fails if there is no root certificate at all, so the error mentions an unusable bundle.
     let store = store!(builder, url.root(), options, variables).map_err(|error| match bundle_problem {
         Some(problem) => object_store::Error::Generic {
@@ -203,7 +204,6 @@ fn s3(url: &ObjectUrl, variables: &Variables) -> object_store::Result<Client> {
         },
         None => error,
     })?;
-    let is_express = EXPRESS_SUFFIXES.iter().any(|suffix| url.bucket.ends_with(suffix));
     let service = if is_express { Service::S3Express } else { Service::S3 };
     Ok(Client {
         signer: Some(Signer::Aws(store.credentials().clone())),

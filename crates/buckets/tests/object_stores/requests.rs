@@ -19,10 +19,12 @@ const HASTY: Patience =
 fn a_stem_finds_the_object_with_its_name_in_every_store() {
     for root in ["s3://b", "gs://b", "az://b", "s3://b--z1--x-s3"] {
         let is_express = root.ends_with("--x-s3");
-        let server = Server::start(move |store, request| {
+        let mut server = Server::start(move |store, request| {
             let is_refused = is_express && !request.query["prefix"].ends_with('/');
             if is_refused { Reply::error(400, "InvalidRequest") } else { store.answer(request) }
         });
+        // The model has no sessions.
+        server.set("AWS_S3_EXPRESS", "false");
         let wanted = ["d/_SUCCESS", "d/log", "d/log.1", "d/log.2/x"];
         wanted.iter().chain(&["d/lo", "d/other", "e"]).for_each(|key| server.insert(key, "text"));
         let listing = server.open(root).objects(&format!("{root}/d"), &["_SUCCESS", "log"]).expect("a URL");
@@ -30,6 +32,17 @@ fn a_stem_finds_the_object_with_its_name_in_every_store() {
         keys.retain(|key| !is_express || !["d/lo", "d/other"].contains(&key.as_str()));
         assert_eq!(keys, wanted, "{root}");
     }
+}
+
+#[test]
+fn a_bucket_of_s3_express_gets_its_session_from_its_zone() {
+    let server = Server::start(|_, _| Reply::error(403, "AccessDenied"));
+    server.open("s3://b--z1--x-s3").read("s3://b--z1--x-s3/k", 0).err().expect("the proxy refuses");
+    let first = server.store.lock().requests[0].clone();
+    assert_eq!(
+        (&*first.method, first.header("host")),
+        ("CONNECT", "b--z1--x-s3.s3express-z1.far-north-1.amazonaws.com:443")
+    );
 }
 
 #[test]
