@@ -80,6 +80,30 @@ async fn a_cluster_that_is_founded_again_spares_the_backups_with_the_data() {
 }
 
 #[tokio::test]
+async fn a_named_backup_replaces_only_an_earlier_backup_of_its_cluster() {
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    operator.write("db.backup", "");
+    for value in ["old", "precious"] {
+        operator.run(&format!("put config {value}"));
+        operator.run("backup db.backup");
+    }
+    operator.write("cluster.toml", "[cluster]");
+    operator.fails("backup cluster.toml", 1, "is not a complete backup");
+    assert_eq!(operator.read("cluster.toml"), "[cluster]");
+    operator.fails("backup list", 2, "--list");
+    assert!(!operator.path("list").exists());
+
+    found_again(&mut cluster).await;
+    operator.fails("backup db.backup", 1, "a backup with 1 key of another cluster");
+    operator.run("restore db.backup");
+    operator.run("backup db.backup");
+    assert_eq!(operator.run("get config --backup db.backup"), "precious");
+    let in_berlin = operator.with("TZ", "CET-1CEST,M3.5.0,M10.5.0/3");
+    in_berlin.fails("get config --backup backups/ --at 2026-10-25T02:30", 2, "when the clocks change");
+}
+
+#[tokio::test]
 async fn a_cluster_that_has_lost_all_its_keys_spares_the_backups_with_them() {
     let cluster = Cluster::start_sharded(2, &[1], "").await;
     let operator = operator_of(&cluster);

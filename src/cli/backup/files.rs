@@ -64,6 +64,10 @@ impl Medium for Files {
         Ok(Box::new(BufReader::new(file)))
     }
 
+    fn check_name(&self, file: &Path) -> Result<Option<u64>, Failure> {
+        Ok(fs::metadata(file).ok().filter(|found| found.is_file()).map(|found| found.len()))
+    }
+
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
         let path = follow_links(file)?;
         let mut temporary = path.clone().into_os_string();

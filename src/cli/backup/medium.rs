@@ -25,10 +25,8 @@ pub(super) trait Medium: Sync {
     /// Reads a file from an offset.
     fn read(&self, file: &Path, offset: u64) -> io::Result<Box<dyn Read>>;
 
-    /// Checks a name that the user chose for a backup. Returns the size of the existing object of that name, if any.
-    fn check_name(&self, _file: &Path) -> Result<Option<u64>, Failure> {
-        Ok(None)
-    }
+    /// Checks a name that the user chose for a backup. Returns the size of the existing file of that name, if any.
+    fn check_name(&self, file: &Path) -> Result<Option<u64>, Failure>;
 
     /// Starts writing a file, which appears only when its draft is published.
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure>;

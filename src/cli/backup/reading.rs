@@ -17,8 +17,10 @@ pub(in crate::cli) struct At(String);
 
 impl At {
     pub(in crate::cli) fn parse(text: &str) -> Result<At, Failure> {
-        match Point::parse(text) {
-            Err(failure) if times::parse(text).is_err() => Err(Failure::usage(format!(
+        match (Point::parse(text), times::parse(text)) {
+            // A date with a time cannot be meant as a revision.
+            (Err(_), Err(failure)) if text.contains(':') && text.contains(['-', '/', ' ']) => Err(failure),
+            (Err(failure), Err(_)) => Err(Failure::usage(format!(
                 "{failure}; with --backup, write a time such as 3d or '2027-01-02 14:30'"
             ))),
             _ => Ok(At(text.to_owned())),

@@ -28,6 +28,8 @@ use crate::node::exit::{self, Failure};
 const INTERRUPTED: &str = "interrupted; no backup was verified, and none was deleted";
 /// The number of names that a backup tries, if other commands write to its directory at the same time.
 const MAX_NAMES: usize = 20;
+/// What other tools take as a subcommand in the place of the file.
+const VERBS: [&str; 7] = ["check", "create", "list", "ls", "restore", "status", "verify"];
 
 /// Writes a backup to standard output. It cannot be read back, so it does not count as verified.
 pub(super) fn to_stdout(consistency: Consistency, cluster: &ClusterArgs) -> Result<u8, Failure> {
@@ -45,24 +47,45 @@ pub(super) fn to_stdout(consistency: Consistency, cluster: &ClusterArgs) -> Resu
 }
 
 pub(super) fn to_file(file: &Path, consistency: Consistency, cluster: &ClusterArgs) -> Result<u8, Failure> {
+    if let Some(word) = file.to_str().filter(|name| VERBS.contains(name) && !file.exists()) {
+        return Err(Failure::usage(format!(
+            "`quorate backup` takes the name of a file, and no subcommand; see `quorate backup DIR/ --list`, `quorate \
+             check` and `quorate restore`. For a file of this name, write ./{word}"
+        )));
+    }
     let control = Arc::default();
     let medium = medium::open(file, &control)?;
     let earlier_size = medium.check_name(file)?;
-    // A name without an extension may be meant as a directory, as it is with `--keep`.
-    let earlier = earlier_size.filter(|_| file.extension().is_none());
-    let earlier = earlier.and_then(|size| trailer::describe(size, |offset| medium.read(file, offset)).ok());
-    let place = BackupLocation::Named { earlier: earlier.as_ref().map(|(totals, _)| totals) };
+    // An empty file has nothing to lose, and `mktemp` makes one.
+    let earlier =
+        earlier_size.filter(|size| *size > 0).map(|size| describe(&*medium, file, size)).transpose()?;
+    let place = BackupLocation::Named { earlier: earlier.as_ref() };
     let run = Run { medium: &*medium, control, file, date: SystemTime::now(), place };
     let saved = run.execute(consistency, cluster)?;
     let Saved { summary, .. } = saved.ok_or_else(|| run.failure(medium::name_is_taken()))?;
     warn(&summary);
     let mut text = format!("saved {} to {}", contents(&summary), file.display());
     let mut value = to_json(&summary, file);
-    if earlier_size.is_some() {
+    if earlier_size.is_some() && medium::is_url(file) {
         text += "\nreplaced the earlier object of that name; to keep each backup, end the URL with a slash";
         value["replaced"] = json!(true);
     }
     output::print(cluster.json, text, &value)
+}
+
+/// Returns the totals of the backup that a new one would replace. Fails if the file is something else.
+fn describe(medium: &dyn Medium, file: &Path, size: u64) -> Result<Totals, Failure> {
+    match trailer::describe(size, |offset| medium.read(file, offset)) {
+        Ok((totals, _)) => Ok(totals),
+        Err(BackupError::Io(action, error)) => Err(medium.failure(action, file, &error)),
+        Err(_) => Err(Failure::new(
+            exit::REFUSED,
+            format!(
+                "{} exists and is not a complete backup, so it was not replaced; choose another name, or remove it",
+                file.display()
+            ),
+        )),
+    }
 }
 
 pub(super) fn to_directory(
@@ -142,8 +165,8 @@ struct Run<'a> {
 }
 
 enum BackupLocation<'a> {
-    /// The user chose the file name. `earlier` describes the existing backup of that name, if only a backup of the same
-    /// cluster may replace it.
+    /// The user chose the file name. `earlier` describes the existing backup of that name, which only a backup of the
+    /// same cluster may replace.
     Named { earlier: Option<&'a Totals> },
     /// The file is named after its date. `others` are the directory's other backups. If they could not be listed, the
     /// new backup gets no label, and so supersedes none of them. The next backup can adopt it into its series.
@@ -216,8 +239,8 @@ impl Run<'_> {
         }
         let text = format!(
             "{0} is a backup with {1} of another cluster, or from before this one was founded again, so it was not \
-             replaced; restore it if this cluster lacks data. To back up nevertheless, name a directory, such as \
-             {0}-backups/",
+             replaced; restore it if this cluster lacks data. To back up nevertheless, remove it, or name a \
+             directory, such as {0}-backups/",
             self.file.display(),
             counted(earlier.keys, "key"),
         );
