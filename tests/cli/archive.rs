@@ -190,6 +190,26 @@ fn under_load<T>(operator: &Shell, line: &str, work: impl FnOnce() -> T) -> T {
 }
 
 #[tokio::test]
+async fn a_follower_that_moves_to_an_older_copy_fills_in_the_times_that_the_copy_lacks() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    let follower = operator.follow();
+    operator.save("config", "first");
+    follower.stop();
+    common::succeed(Command::new("cp").args(["-r", "b", "copy"]).current_dir(operator.dir()));
+    let follower = operator.start_follower("--interval 20ms");
+    let second = operator.save("config", "second");
+    operator.save("config", "third");
+    follower.stop();
+
+    fs::remove_dir_all(operator.path("b")).expect("it can be deleted");
+    fs::rename(operator.path("copy"), operator.path("b")).expect("it can be moved");
+    let _follower = operator.start_follower("--interval 20ms");
+    operator.save("config", "fourth");
+    assert_eq!(operator.run(&format!("get config --backup b/ --at {second}")), "second");
+}
+
+#[tokio::test]
 async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
     let cluster = Cluster::start_sharded(4, &[1], "").await;
     let operator = operator_of(&cluster);

@@ -100,6 +100,8 @@ struct State {
     outbox: Outbox,
     /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
+    /// The last point that is uploaded.
+    uploaded_point: Position,
     /// Whether the latest points have a base from which they can be restored.
     has_base: bool,
     /// Whether the keeper should start a round at once.

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::claim::{ArchiveClaim, Claimant, HEARTBEAT};
 use super::super::line::{ABOUT, About, Line};
-use super::super::names::{Name, Span};
+use super::super::names::{Name, Position, Span};
 use super::super::store::{Store, offload};
 use super::super::{ArchiveError, lines};
 use super::collector::{Before, Collector, Outcome, clock};
@@ -156,8 +156,11 @@ async fn keep_claim(shared: &Shared, claimant: &Claimant) {
 
 fn note_progress(shared: &Shared, claim: &mut ArchiveClaim) {
     let state = shared.state.lock();
-    if state.head.as_ref().is_some_and(|head| head.line == claim.line) {
-        claim.saved_unix_ms = state.saved_ms().or(claim.saved_unix_ms);
+    if state.head.as_ref().is_some_and(|head| head.line == claim.line)
+        && let Some(saved_ms) = state.saved_ms()
+    {
+        claim.saved_unix_ms = Some(saved_ms);
+        claim.saved_point = state.uploaded_point.to_string();
     }
 }
 
@@ -245,7 +248,10 @@ impl<'a> Reader<'a> {
         if is_known {
             let line = Line::unlisted(shared.store.clone(), claim.line);
             let (line, before) = offload(&shared.store, move |_| end_of(line)).await?;
-            let collector = Collector::new(&shared.client, before, claim.saved_unix_ms.unwrap_or(0)).await?;
+            let last =
+                if let Before::Point(point) = &before { point.position() } else { Position::default() };
+            let looked_ms = claim.saved_unix_ms.filter(|_| claim.saved_point == last.to_string());
+            let collector = Collector::new(&shared.client, before, looked_ms.unwrap_or(0)).await?;
             if !line.index.names.is_empty() && collector.has_same_history().await? {
                 describe(&line.name, &about);
                 let others = lines.iter().filter(|name| **name != line.name).count();
@@ -254,6 +260,7 @@ impl<'a> Reader<'a> {
                     state.has_base = line.index.is_restorable();
                     state.wants_keeper = true;
                     state.uploaded_ms = 0;
+                    state.uploaded_point = last;
                 });
                 return Ok(Reader { shared, claimant, line: line.name, origin: digest, collector });
             }

@@ -27,6 +27,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         shared.change(|state| {
             state.outbox.done(&upload);
             state.uploaded_ms = upload.span.to.unix_ms;
+            state.uploaded_point = upload.span.to;
             state.has_new_files = true;
             state.has_base &= !begins_run;
             state.wants_keeper |= begins_run;
