@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::ArchiveError;
 use crate::client::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Op, OpResult, Range, Txn, Version};
@@ -93,18 +94,21 @@ impl Claimant {
     }
 
     /// Waits until no other follower is active, and takes the claim. Calls `waits` while another follower holds it.
+    /// `probe` must succeed first, because a follower that cannot reach the archive would only displace another.
     pub(super) async fn acquire(
         &self,
         place: &str,
         interval: Duration,
         waits: impl Fn(),
-    ) -> Result<(), ClerkError> {
+        probe: impl AsyncFn() -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
         let mut seen = None;
         loop {
             let (version, claim) = self.read().await?;
             let (_, since) =
                 *seen.insert(seen.filter(|(it, _)| *it == version).unwrap_or((version, Instant::now())));
             if claim.follower.is_empty() || claim.follower == self.id || since.elapsed() >= TAKEOVER {
+                probe().await?;
                 let interval_ms = interval.as_millis() as u64;
                 let own =
                     ArchiveClaim { follower: self.id.clone(), place: place.to_owned(), interval_ms, ..claim };

@@ -98,6 +98,8 @@ struct State {
     /// The latest cut. Set while this follower is active.
     head: Option<Head>,
     outbox: Outbox,
+    /// When the writer first tried the upload that it is working on.
+    uploading_since: Option<Instant>,
     /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
     /// The last point that is uploaded.

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Trouble};
 use super::followers::follow;
 use super::{HOUR_MS, SECOND};
 use crate::logic::kv::op::Lifetime;
@@ -51,6 +51,49 @@ fn an_idle_cluster_writes_no_file_in_an_hour() {
             claim.saved_unix_ms.is_some_and(|saved_ms| saved_ms + 3000 > now_ms),
             "{claim:?} at {now_ms}"
         );
+        assert_eq!(cluster.watch().violations(), []);
+        followers.iter().for_each(Process::remove);
+        cluster.crash_all();
+    });
+}
+
+#[test]
+fn a_follower_that_cannot_upload_gives_way_only_to_one_that_reaches_the_store() {
+    simulate(async || {
+        let cluster = Cluster::start_unobserved(ClusterOptions::new(1, 1));
+        let client = cluster.client_with_deadline("client", 10 * SECOND).await;
+        let bucket = Bucket::new(1);
+        let stores = [bucket.connect(), bucket.connect()];
+        let followers = [0, 1].map(|number| {
+            let (store, watch) = (stores[number].clone(), cluster.watch().clone());
+            let settings = Settings { interval: SECOND, keep_for: None };
+            Process::new(&cluster, number, "the follower", async move |client| {
+                follow(client, store.clone(), settings, watch.clone(), Who::World).await;
+            })
+        });
+        for follower in &followers {
+            follower.start();
+            client.put("key", "value").await.expect("it is written");
+            sleep(10 * SECOND).await;
+        }
+        let read_claim = async || claim::all(&client).await.expect("it is read").remove(0).1;
+        let first = read_claim().await;
+
+        stores.iter().for_each(|store| store.set_trouble(Some(Trouble::Outage(0))));
+        client.put("key", "during the outage").await.expect("it is written");
+        sleep(60 * SECOND).await;
+        assert_eq!(read_claim().await.follower, first.follower);
+
+        stores[1].set_trouble(None);
+        sleep(15 * SECOND).await;
+        let second = read_claim().await;
+        assert_ne!(second.follower, first.follower);
+        assert!(second.saved_unix_ms > first.saved_unix_ms.map(|ms| ms + 60_000), "{first:?} {second:?}");
+
+        stores[0].set_trouble(None);
+        sleep(15 * SECOND).await;
+        assert_eq!(read_claim().await.follower, second.follower);
+        assert!(!bucket.files().iter().any(|file| file.ends_with(".lost")), "{:?}", bucket.files());
         assert_eq!(cluster.watch().violations(), []);
         followers.iter().for_each(Process::remove);
         cluster.crash_all();

@@ -25,6 +25,9 @@ const POINT_INTERVAL: Duration = Duration::from_secs(1);
 /// After a longer pause between two points, the reader checks that it still talks to the same cluster.
 const TRUSTED_PAUSE: Duration = Duration::from_secs(3);
 
+/// While one upload takes longer than this, the follower does not renew its claim, so that a standby can take over.
+const STALLED: Duration = Duration::from_secs(20);
+
 /// The file with the archive's random ID, which distinguishes archives that have the same path on different machines.
 const ID: &str = "id";
 
@@ -115,12 +118,13 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
             (shared.report)(Event::Standby);
         }
     };
-    match claimant.acquire(&shared.store.locate(""), shared.settings.interval, waits).await {
-        Err(ClerkError::Invalid(text)) => Err(ClerkError::Invalid(format!(
+    let probe = async || offload(&shared.store, |store| lines::names(&store)).await.map(drop);
+    match claimant.acquire(&shared.store.locate(""), shared.settings.interval, waits, probe).await {
+        Err(ArchiveError::Cluster(ClerkError::Invalid(text))) => Err(ClerkError::Invalid(format!(
             "the cluster does not take the record of the archive, which needs nodes of version 0.8.0 or later: {text}"
         ))
         .into()),
-        acquired => Ok(acquired.map(|()| claimant)?),
+        acquired => acquired.map(|()| claimant),
     }
 }
 
@@ -144,6 +148,13 @@ async fn keep_claim(shared: &Shared, claimant: &Claimant) {
         // Cap the step of the pruning clock. Otherwise a base taken at the end of an outage would look old.
         let worked_ms =
             std::mem::replace(&mut last, Instant::now()).elapsed().min(2 * HEARTBEAT).as_millis() as u64;
+        // The reader goes on meanwhile: if nobody takes over, its points are all that the archive will get.
+        if shared.state.lock().uploading_since.is_some_and(|since| since.elapsed() >= STALLED) {
+            if claimant.own().await == Ok(None) {
+                return;
+            }
+            continue;
+        }
         let renewed = claimant.update(|claim| {
             claim.followed_ms += worked_ms;
             note_progress(shared, claim);

@@ -3,7 +3,7 @@
 use std::io::{Read, Seek};
 use std::sync::Arc;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::ArchiveError;
 use super::super::names::Name;
@@ -16,6 +16,7 @@ pub(super) const NAME: &str = "writer";
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         let upload = shared.until(|state| state.outbox.next()).await;
+        shared.state.lock().uploading_since.get_or_insert_with(Instant::now);
         let copy = upload.clone();
         if let Err(error) = offload(&shared.store, move |store| write(&store, &copy)).await {
             shared.fail(NAME, error);
@@ -26,6 +27,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let begins_run = upload.markers.iter().any(|marker| !matches!(marker, Name::Late(_)));
         shared.change(|state| {
             state.outbox.done(&upload);
+            state.uploading_since = None;
             state.uploaded_ms = upload.span.to.unix_ms;
             state.uploaded_point = upload.span.to;
             state.has_new_files = true;
