@@ -1,8 +1,10 @@
 //! import: move the keys and leases of etcd into an empty cluster.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::fs::File;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::Duration;
 
 use hyper::Uri;
@@ -16,7 +18,7 @@ use super::{input, output};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::AuthenticateRequest;
-use crate::maintenance::import::{self, Imported, Stage};
+use crate::maintenance::import::{self, Ending, Imported, Stage};
 use crate::maintenance::load::Summary;
 use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
@@ -25,10 +27,16 @@ use crate::node::exit::Failure;
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
 
+/// What the operator types when the writers are stopped. An empty line could have been typed ahead by accident.
+const CONFIRMATION: &str = "done";
+/// The time without writes that an import also waits for after that.
+const DEFAULT_IDLE: Duration = Duration::from_secs(2);
+
 /// Move the keys, leases and users of etcd into an empty cluster.
 ///
 /// Keys keep their versions and revisions, and leases their IDs. From a running etcd, the command copies all keys and
-/// follows their changes. When you have stopped the programs that write to etcd, it compares all keys and finishes.
+/// follows their changes. When you have stopped the programs that write to etcd, type "done". It then compares all
+/// keys and finishes. A script stops them first, and passes --idle.
 ///
 /// Until then the cluster serves no clients, and nothing expires. If the command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
@@ -45,9 +53,9 @@ pub(super) struct Args {
     /// Name of the port that will serve the keys (etcd.name); needed with several shards
     #[arg(long, value_name = "NAME", value_parser = parse_port)]
     port: Option<String>,
-    /// Finish when a running etcd has had no write for this time
-    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
-    idle: Duration,
+    /// Finish without asking when a running etcd has had no write for this time; later writes are not imported
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    idle: Option<Duration>,
     /// Certificate of the authority of etcd, for an https URL
     #[arg(long, value_name = "FILE")]
     etcd_cacert: Option<PathBuf>,
@@ -78,6 +86,15 @@ pub(super) fn parse_port(name: &str) -> Result<String, Failure> {
         Err(Failure::usage(
             "write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores",
         ))
+    }
+}
+
+/// Returns when the operator has confirmed, and never otherwise.
+fn await_confirmation() {
+    let is_confirmation = |line: &str| line.trim().trim_matches('"').eq_ignore_ascii_case(CONFIRMATION);
+    // At a terminal, the input goes on after an end of file.
+    while !io::stdin().lines().map_while(Result::ok).any(|line| is_confirmation(&line)) {
+        thread::sleep(Duration::from_secs(1));
     }
 }
 
@@ -172,9 +189,19 @@ impl Args {
             };
             return print_check(&self.cluster.run(check)?, &self.cluster);
         }
+        if self.idle.is_none() && !io::stdin().is_terminal() {
+            return Err(Failure::usage(
+                "without a terminal, the import cannot ask whether the programs that write to etcd have stopped; stop \
+                 them first, and pass --idle 15s",
+            ));
+        }
+        let answer = OnceCell::new();
+        let is_confirmed =
+            || self.idle.is_some() || answer.get_or_init(|| thread::spawn(await_confirmation)).is_finished();
+        let ending = Ending { is_confirmed: &is_confirmed, idle: self.idle.unwrap_or(DEFAULT_IDLE) };
         self.print(self.cluster.fill(async |client| {
             let keys = self.keys(client).await?;
-            import::from_running(client, &keys, &connect.await?, self.idle, &self.reporter()).await
+            import::from_running(client, &keys, &connect.await?, ending, &self.reporter()).await
         })?)
     }
 
@@ -185,7 +212,12 @@ impl Args {
     fn reporter(&self) -> impl Fn(Stage) {
         let progress = Progress::bar("importing", 0);
         let has_asked = Cell::new(false);
-        let idle = humantime::format_duration(self.idle);
+        let end = match self.idle.map(humantime::format_duration) {
+            Some(idle) => format!(". The import finishes after {idle} without a write"),
+            None => {
+                format!(", and then type {CONFIRMATION:?}. Keep etcd running until the import has finished")
+            }
+        };
         move |stage| match stage {
             Stage::Copying(done, all) => progress.set_of(done, all, format!("copied {done} of {all}")),
             Stage::Comparing(done, all) => {
@@ -193,10 +225,7 @@ impl Args {
             }
             Stage::Following(revision) => {
                 if !has_asked.replace(true) {
-                    progress.print(&format!(
-                        "copied all keys; stop the programs that write to etcd. The import finishes after {idle} \
-                         without a write"
-                    ));
+                    progress.print(&format!("copied all keys; stop the programs that write to etcd{end}"));
                 }
                 progress.set_of(1, 1, format!("following etcd at revision {revision}"));
             }

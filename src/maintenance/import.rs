@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::accounts::Added;
 pub use self::file::verify_snapshot;
 pub(crate) use self::file::{check_file, from_file, open_snapshot};
-pub(crate) use self::live::{check_running, from_running};
+pub(crate) use self::live::{Ending, check_running, from_running};
 use super::backup::users;
 use super::load::{self, Summary};
 use super::plan::{Plan, size_of};

@@ -38,6 +38,17 @@ const MAX_ATTEMPTS: usize = 3;
 /// How long the events of a revision may take at least. Some revisions have none.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often an import that sees no writes checks for the operator's confirmation.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// When an import finishes: once the operator has confirmed that the writers are stopped, and etcd has had no write for
+/// the time `idle`. Silence alone proves nothing, because some programs seldom write.
+#[derive(Clone, Copy)]
+pub(crate) struct Ending<'a> {
+    pub is_confirmed: &'a dyn Fn() -> bool,
+    pub idle: Duration,
+}
+
 /// Why an attempt has ended.
 enum Stop {
     /// Another one may succeed.
@@ -93,12 +104,12 @@ pub(crate) async fn check_running(
     Ok(summary)
 }
 
-/// Imports etcd, and finishes when it has had no write for the time `idle`.
+/// Imports a running etcd.
 pub(crate) async fn from_running(
     client: &Client,
     keys: &Keyspace,
     etcd: &EtcdClient,
-    idle: Duration,
+    ending: Ending<'_>,
     progress: &dyn Fn(Stage),
 ) -> Result<Imported, Failure> {
     // If etcd refuses the user, the cluster stays open.
@@ -106,7 +117,7 @@ pub(crate) async fn from_running(
     let mut added = accounts::add_running(client, keys, etcd).await?;
     let mut problem = None;
     for _ in 0..MAX_ATTEMPTS {
-        match attempt(Destination::begin(client, keys).await?, etcd, &added, idle, progress).await {
+        match attempt(Destination::begin(client, keys).await?, etcd, &added, ending, progress).await {
             Ok(mut imported) => {
                 let repeated = problem.map(|text| format!("the keys were copied again, because {text}"));
                 imported.summary.warnings.extend(repeated);
@@ -127,7 +138,7 @@ async fn attempt(
     mut destination: Destination<'_>,
     etcd: &EtcdClient,
     added: &accounts::Added,
-    idle: Duration,
+    ending: Ending<'_>,
     progress: &dyn Fn(Stage),
 ) -> Result<Imported, Stop> {
     let revision = current_revision(etcd).await?;
@@ -154,7 +165,7 @@ async fn attempt(
     let request = WatchRequest::from(WatchAction::Create(create));
     let watch = etcd.stream(Method::Watch, &request).await?;
     let mut follower =
-        Follower { destination, etcd, watch, revision, written_at: Instant::now(), idle, progress };
+        Follower { destination, etcd, watch, revision, written_at: Instant::now(), ending, progress };
     loop {
         follower.wait_for_writers().await?;
         let written_at = follower.written_at;
@@ -241,7 +252,7 @@ struct Follower<'a> {
     revision: i64,
     /// When it has seen the last write.
     written_at: Instant,
-    idle: Duration,
+    ending: Ending<'a>,
     progress: &'a dyn Fn(Stage),
 }
 
@@ -249,7 +260,9 @@ impl Follower<'_> {
     async fn wait_for_writers(&mut self) -> Result<(), Stop> {
         loop {
             (self.progress)(Stage::Following(self.revision as Revision));
-            if !self.apply_next(self.written_at + self.idle).await? {
+            if !(self.ending.is_confirmed)() {
+                self.apply_next(Instant::now() + CONFIRMATION_INTERVAL).await?;
+            } else if !self.apply_next(self.written_at + self.ending.idle).await? {
                 let written_at = self.written_at;
                 self.catch_up().await?;
                 if self.written_at == written_at {
@@ -292,7 +305,7 @@ impl Follower<'_> {
     async fn catch_up(&mut self) -> Result<(), Stop> {
         let current = current_revision(self.etcd).await?;
         while self.revision < current {
-            if !self.apply_next(Instant::now() + self.idle.max(EVENT_TIMEOUT)).await? {
+            if !self.apply_next(Instant::now() + self.ending.idle.max(EVENT_TIMEOUT)).await? {
                 // It counts as a write, so that a comparison follows and shows whether events are missing.
                 self.revision = current;
                 self.written_at = Instant::now();

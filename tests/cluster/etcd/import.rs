@@ -4,9 +4,13 @@
 //! etcd 3.4.23 wrote `snapshot.db`, and listed its keys in `snapshot.json`. It has revision 50, overwritten and deleted
 //! keys, a compaction, a branch page, a value of two pages, and the leases 7 and -5.
 
-use std::io::{BufRead, BufReader, Cursor};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Cursor, Write};
+use std::os::fd::FromRawFd;
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::ptr::null_mut;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -59,6 +63,36 @@ fn start_import(cluster: &Cluster, url: &str, idle: &str) -> Child {
 }
 
 #[tokio::test]
+async fn an_import_follows_a_quiet_source_until_the_operator_confirms() {
+    let (_old, source, source_port) = single_node("").await;
+    let (new, etcd, _port) = single_node("").await;
+    let url = format!("http://{}", source_port.of(1));
+    let mut command = common::quorate(&new.addresses, &["import", "--from-etcd", &url, "--timeout", "60s"]);
+    let (code, _, stderr) = common::run(command.stdin(Stdio::null()));
+    assert!(code == Some(2) && stderr.contains("stop them first, and pass --idle"), "{stderr}");
+
+    let mut descriptors = [0; 2];
+    let [keyboard, terminal] = &mut descriptors;
+    // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+    let [mut keyboard, terminal] = unsafe {
+        assert_eq!(libc::openpty(keyboard, terminal, null_mut(), null_mut(), null_mut()), 0);
+        descriptors.map(|descriptor| File::from_raw_fd(descriptor))
+    };
+    writeln!(keyboard).expect("the terminal is open");
+    let mut import =
+        command.stdin(terminal).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut line = String::new();
+    BufReader::new(import.stderr.as_mut().expect("a pipe")).read_line(&mut line).expect("text");
+    assert!(line.contains("type \"done\""), "{line}");
+    // This is longer than the import waits for a write once it is confirmed.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    source.call("kv/put", put("late", "1")).await;
+    writeln!(keyboard, "done").expect("the terminal is open");
+    assert!(import.wait().expect("it ends").success());
+    assert_eq!(contents(&etcd).await, contents(&source).await);
+}
+
+#[tokio::test]
 async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     let (_old, source, source_port) = single_node("").await;
     let url = format!("http://{}", source_port.of(1));
@@ -69,7 +103,7 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     }
     let port = Port::reserve();
     let mut new = Cluster::start_sharded(2, &[1], &port.config("name = \"main\"")).await;
-    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url]);
+    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url, "--idle", "1s"]);
     assert!(code == Some(2) && stderr.contains("pass --port"), "{stderr}");
 
     assert_eq!(succeed(&new, &["import", "--from-etcd", &url, "--port", "main", "--check"])["keys"], 50);
@@ -120,7 +154,7 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     let kv = &watch.events(1).await[0]["kv"];
     assert_eq!((number(&kv["mod_revision"]), number(&kv["version"])), (revision + 2, 2));
 
-    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url, "--port", "main"]);
+    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url, "--port", "main", "--idle", "1s"]);
     assert!(
         code == Some(1) && stderr.contains("already has data") && stderr.contains("new cluster"),
         "{stderr}"

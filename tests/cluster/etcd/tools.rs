@@ -228,7 +228,7 @@ async fn both_sides_explain_a_certificate_that_they_cannot_check() {
         let args =
             ["import", "--from-etcd", &url, "--etcd-cacert", "client_authority", "--etcd-cert", certificate];
         let mut command = common::quorate(&cluster.addresses, &args);
-        common::run(command.args(["--etcd-key", key]).current_dir(dir.path())).2
+        common::run(command.args(["--etcd-key", key, "--idle", "1s"]).current_dir(dir.path())).2
     };
     assert!(import("v1", "other-key").contains("it is not the key of v1"));
     for (certificate, key, cause) in
