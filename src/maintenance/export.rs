@@ -1,7 +1,7 @@
 //! Writes the data of a stopped node as a snapshot of etcd. That needs memory for the store, and no free space in the
 //! data directory.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use ring::digest::{Context, SHA256};
 use serde::de::DeserializeOwned;
 
 use super::check::NodeData;
+use super::publish::Unfinished;
 use crate::logic::access::Users;
 use crate::logic::cluster::{CATALOG_KEY, Catalog, ClusterMap, MAP_KEY};
 use crate::logic::etcd::accounts;
@@ -21,7 +22,6 @@ use crate::logic::kv::Machine;
 use crate::logic::kv::op::{Op, OpResult, Revision};
 use crate::logic::messagepack;
 use crate::node::exit::{Failure, REFUSED};
-use crate::storage::private_file;
 
 /// The memory for sorting the keys by their revisions. With less, sorting takes more passes.
 const SORT_BYTES: usize = 32 << 20;
@@ -85,18 +85,16 @@ pub(super) fn write_for_etcd(
 }
 
 /// Creates a private file that appears when it is complete.
-pub(super) fn publish<T>(file: &Path, write: impl FnOnce(File) -> io::Result<T>) -> Result<T, Failure> {
-    let partial = file.with_added_extension("part");
-    let failed = |error| {
-        let text = format!("cannot write {}: {error}; choose a place with enough space", partial.display());
-        Failure::unavailable(text)
-    };
-    let output = private_file().create_new(true).open(&partial).map_err(failed)?;
-    let written = write(output).and_then(|result| fs::rename(&partial, file).map(|()| result));
-    if written.is_err() {
-        let _ = fs::remove_file(&partial);
-    }
-    written.map_err(failed)
+pub(super) fn publish<T>(file: &Path, write: impl FnOnce(&File) -> io::Result<T>) -> Result<T, Failure> {
+    let written = Unfinished::create(file).and_then(|draft| {
+        let result = write(&draft.file)?;
+        draft.publish(false).map(|()| result)
+    });
+    written.map_err(|error| {
+        let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let advice = if is_full { "; choose a place with enough space" } else { "" };
+        Failure::unavailable(format!("cannot write {}: {error}{advice}", file.display()))
+    })
 }
 
 fn stored<T: DeserializeOwned>(machine: &Machine, key: &'static str) -> Option<T> {
@@ -107,7 +105,7 @@ fn stored<T: DeserializeOwned>(machine: &Machine, key: &'static str) -> Option<T
 }
 
 /// Writes the database and the hash that etcd's tools check.
-fn write(mut database: Database<'_>, file: File) -> io::Result<()> {
+fn write(mut database: Database<'_>, file: &File) -> io::Result<()> {
     // The head names the last pages, so a first pass only counts them.
     let layout = database.write(&mut |_| Ok(())).map_err(|Stopped| io::ErrorKind::Other)?;
     let mut output = BufWriter::new(file);
@@ -122,5 +120,5 @@ fn write(mut database: Database<'_>, file: File) -> io::Result<()> {
     result?;
     assert_eq!(again.ok(), Some(layout), "a copy must give the same pages each time");
     output.write_all(hasher.finish().as_ref())?;
-    output.into_inner()?.sync_all()
+    output.flush()
 }

@@ -12,6 +12,7 @@ pub(crate) mod force;
 pub mod import;
 pub(crate) mod load;
 pub(crate) mod plan;
+pub(crate) mod publish;
 pub mod recover;
 mod revisions;
 pub(crate) mod salvage;

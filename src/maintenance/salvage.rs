@@ -218,7 +218,7 @@ pub(crate) fn salvage(dirs: &[PathBuf], file: &Path, options: Options) -> Result
                 keys += write_shard(&stores[&shard], shards, &mut output)?;
             }
             output.write_all(&Part::End { keys }.encode())?;
-            output.into_inner()?.sync_all().map(|()| keys)
+            output.flush().map(|()| keys)
         })?
     };
     Ok(Salvaged { keys, damage, shards: reports })

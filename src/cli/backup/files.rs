@@ -1,18 +1,17 @@
 //! Backups on a file system. A backup is written under another name, and renamed when it is verified.
 
-use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::medium::{Draft, Medium, Verify, name_is_taken};
+use super::medium::{Draft, Medium, Verify};
 use super::names;
 use crate::cli::output::unwritable;
 use crate::maintenance::backup::{BackupError, Target};
+use crate::maintenance::publish::{UNFINISHED, Unfinished};
 use crate::node::exit::{self, Failure};
 use crate::storage::private_file;
-
-const UNFINISHED: &str = ".part";
 
 pub(super) struct Files;
 
@@ -37,7 +36,10 @@ impl Medium for Files {
         // Remove the leftovers of killed commands. The backup script of earlier releases wrote to `.unverified`.
         let _ = fs::remove_dir_all(directory.join(".unverified"));
         for (name, _) in self.list(directory).unwrap_or_default() {
-            if name.strip_suffix(UNFINISHED).and_then(names::date).is_some() {
+            if name
+                .rsplit_once('.')
+                .is_some_and(|(name, end)| end == UNFINISHED && names::date(name).is_some())
+            {
                 let _ = fs::remove_file(directory.join(name));
             }
         }
@@ -69,14 +71,8 @@ impl Medium for Files {
     }
 
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
-        let path = follow_links(file)?;
-        let mut temporary = path.clone().into_os_string();
-        temporary.push(UNFINISHED);
-        // A file that a killed backup left may have other permissions.
-        let _ = fs::remove_file(&temporary);
         let failed = |error| unwritable(file, &error);
-        let file = private_file().read(true).create_new(true).open(&temporary).map_err(failed)?;
-        let draft = Unfinished { file, temporary: temporary.into(), path };
+        let draft = Unfinished::create(&follow_links(file)?).map_err(failed)?;
         let out = Target::File(BufWriter::new(draft.file.try_clone().map_err(failed)?));
         Ok((out, Box::new(draft)))
     }
@@ -115,42 +111,12 @@ fn follow_links(path: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// A temporary file that is deleted unless it is renamed.
-struct Unfinished {
-    file: File,
-    temporary: PathBuf,
-    path: PathBuf,
-}
-
-impl Unfinished {
-    /// Returns whether `path` still refers to this file. A concurrent backup of the same name replaces the temporary
-    /// file.
-    fn is_at(&self, path: &Path) -> bool {
-        let identity = |found: io::Result<Metadata>| found.ok().map(|found| (found.dev(), found.ino()));
-        identity(fs::metadata(path)).is_some_and(|found| Some(found) == identity(self.file.metadata()))
-    }
-}
-
 impl Draft for Unfinished {
     fn publish(mut self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError> {
         let failed = |error| BackupError::Io("write", error);
         self.file.sync_all().and_then(|()| self.file.rewind()).map_err(failed)?;
         verify(&mut BufReader::new(&self.file))?;
-        if !self.is_at(&self.temporary) || (!replaces && self.path.exists()) {
-            return Err(name_is_taken());
-        }
-        fs::rename(&self.temporary, &self.path).map_err(failed)?;
-        // Makes the new name durable. Some directories cannot be read or synced, which is no reason to fail.
-        let _ = File::open(self.path.with_file_name(".")).and_then(|directory| directory.sync_all());
-        Ok(())
-    }
-}
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        if self.is_at(&self.temporary) {
-            let _ = fs::remove_file(&self.temporary);
-        }
+        Unfinished::publish(*self, replaces).map_err(failed)
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::files::Files;
 use crate::logic::mapreduce::split;
 use crate::maintenance::backup::{BackupError, Target};
+use crate::maintenance::publish;
 use crate::mapreduce::task::Control;
 use crate::node::exit::Failure;
 
@@ -52,9 +53,7 @@ pub(super) trait Draft {
 
 /// Returns the error of a draft whose name belongs to the backup of another command.
 pub(super) fn name_is_taken() -> BackupError {
-    let text =
-        "another command writes a backup of this name at the same time; give each command its own name";
-    BackupError::Io("write", io::Error::new(io::ErrorKind::AlreadyExists, text))
+    BackupError::Io("write", publish::name_is_taken())
 }
 
 pub(super) fn is_url(path: &Path) -> bool {

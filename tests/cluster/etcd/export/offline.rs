@@ -13,6 +13,7 @@ use crate::etcd::members::Member;
 /// Exports the data of a member to `saved.db` in its directory, and returns the output.
 fn export(member: &Member) -> String {
     let dir = member.data();
+    std::fs::write(dir.join("saved.db.part"), "what a killed export has left").expect("written");
     offline(&["etcd", "export", text_of(&dir.join("saved.db")), "--data-dir", text_of(&dir)], 0)
 }
 
