@@ -408,6 +408,7 @@ fn restore(
     wants_old_users: bool,
     cluster: &ClusterArgs,
 ) -> Result<u8, Failure> {
+    let mut knows_later_users = false;
     let restored = match as_etcd_snapshot(source)? {
         Some(_) if !port.port_prefix.is_empty() => {
             return Err(Failure::usage(
@@ -425,6 +426,7 @@ fn restore(
         }
         None => {
             let later_users = if wants_old_users { Vec::new() } else { revocations::later_users(source)? };
+            knows_later_users = !later_users.is_empty();
             let options = Options { port_move: port.port_move(), seen_revision, later_users };
             restore_backup(source, &options, only_checks, cluster)?
         }
@@ -435,6 +437,11 @@ fn restore(
         return output::print(cluster.json, text, &source.with_choice(value));
     }
     let Summary { keys, users, warnings } = &restored;
+    if *users > 0 && !knows_later_users && !cluster.json {
+        output::note(
+            "quorate: note: tokens, passwords and logins are as they were saved; repeat any later rotation or removal",
+        );
+    }
     let value =
         json!({"keys": keys, "users": users, "warnings": warnings, "file": source.file.to_string_lossy()});
     let state = source.state.as_ref().map_or(String::new(), |state| format!(": {}", source::describe(state)));

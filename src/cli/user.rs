@@ -33,7 +33,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Manage users and their permissions.
 ///
 /// Clients pass the token of a user in the environment variable QUORATE_TOKEN, or its name and password in QUORATE_USER
-/// and QUORATE_PASSWORD. Only clusters with certificates, or with logins on, check them.
+/// and QUORATE_PASSWORD. The client then has only the permissions of that user.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]

@@ -52,7 +52,14 @@ impl ClientOptions {
         let list = list.as_ref().map(|list| list.to_string_lossy());
         let addresses = endpoints(list.as_deref(), certificates().is_some());
         let mut options = ClientOptions::new(addresses.map_err(|error| invalid(ENDPOINTS_VARIABLE, error))?);
-        options.token = token().map_err(|error| invalid(TOKEN_FILE_VARIABLE, error))?;
+        let has_file = std::env::var_os(TOKEN_FILE_VARIABLE).is_some_and(|file| !file.is_empty());
+        options.token = token().map_err(|error| {
+            if has_file {
+                invalid(TOKEN_FILE_VARIABLE, error)
+            } else {
+                ClerkError::Invalid(error.to_string())
+            }
+        })?;
         if let Some(path) = certificates() {
             options.transport =
                 transport(options.transport, &path).map_err(|error| invalid(CERTIFICATES_VARIABLE, error))?;
@@ -120,10 +127,17 @@ pub fn token() -> std::io::Result<Token> {
     if let Some(file) = file.filter(|file| token.is_empty() && !file.is_empty()) {
         return token_file::read(file.as_ref());
     }
-    Ok(match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
-        Some((user, password)) => Token::of_password(&user.to_string_lossy(), password.as_encoded_bytes()),
-        None => token,
-    })
+    match (user.filter(|user| token.is_empty() && !user.is_empty()), password) {
+        (Some(user), Some(password)) => {
+            Ok(Token::of_password(&user.to_string_lossy(), password.as_encoded_bytes()))
+        }
+        // The caller would believe that it acts as this user, and might be an administrator instead.
+        (Some(_), None) => Err(std::io::Error::new(
+            std::io::ErrorKind::InvalidInput,
+            "QUORATE_USER is set without QUORATE_PASSWORD; set both, or neither",
+        )),
+        (None, _) => Ok(token),
+    }
 }
 
 /// Returns a TLS transport. `certificates` is a CA certificate file, or a directory with the certificates of a node or

@@ -229,8 +229,8 @@ pub enum HandshakeError {
     NoToken,
     /// The token belongs to no user.
     #[error(
-        "invalid token or password: its user may have been removed, or may belong to another cluster; correct or unset \
-         QUORATE_TOKEN, QUORATE_TOKEN_FILE or QUORATE_USER"
+        "invalid token or password: it is mistyped, was replaced, or belongs to no user of this cluster; correct or \
+         unset QUORATE_TOKEN, QUORATE_TOKEN_FILE or QUORATE_USER"
     )]
     UnknownToken,
     /// The first frame holds the wrong kind of packet.
@@ -349,7 +349,8 @@ fn same_cluster(hello: &Hello, ours: &str, theirs: &str) -> Result<(), Handshake
 /// Makes text from the other side safe to log: escapes line breaks and control characters, and limits the length.
 pub(crate) fn printable(text: &str) -> String {
     const LONGEST: usize = 512;
-    text.chars().take(LONGEST).flat_map(char::escape_debug).collect()
+    let escaped = |it: char| it.escape_debug().skip(usize::from(it == '\''));
+    text.chars().take(LONGEST).flat_map(escaped).collect()
 }
 
 #[cfg(test)]

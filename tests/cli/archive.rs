@@ -564,7 +564,7 @@ async fn a_restore_has_the_users_and_leases_of_its_time() {
 
     let new = Cluster::start_secure(1, "");
     let other = operator.at(&new);
-    other.run(&format!("restore b/ --at {time}"));
+    other.run(&format!("restore b/ --at {time} --old-users"));
     let users = other.run("user list");
     assert_eq!(["early", "alice", "bob"].map(|name| users.contains(name)), [true, true, false], "{users}");
     let authority = new.certificates.as_ref().expect("it uses TLS").node().join("ca.crt");

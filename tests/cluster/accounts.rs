@@ -244,7 +244,8 @@ fn another_account_runs_no_job_and_passes_for_no_node() {
     let _node = machine.start(&mut machine.quorate(OWNER, "node --config cluster.toml"));
     succeed(&mut machine.quorate(OWNER, "put secret of-others --timeout 60s"));
     let job = "mr run --cluster --mapper id -i in -o - --timeout 60s";
-    assert_refused(run(&mut machine.quorate(STRANGER, job)), "authentication required");
+    assert_refused(run(&mut machine.quorate(STRANGER, job)), "Only the node's own account");
+    assert_refused(run(machine.quorate(OWNER, job).env("QUORATE_USER", "app")), "without QUORATE_PASSWORD");
     let join = format!(
         "node --join {} --address {} --data joined",
         machine.ports.addresses[0], machine.ports.addresses[3]

@@ -7,8 +7,8 @@ from launcher import Failure
 NOT_HELD = 'the lock "[^"]+" is no longer held under this fence'
 UNFENCED = re.escape("; to write without it, use unfenced()")
 BAD_TOKEN = (
-    "refused by the other side: invalid token or password: its user may have been removed, or may belong to another "
-    "cluster"
+    "refused by the other side: invalid token or password: it is mistyped, was replaced, or belongs to no user of this "
+    "cluster; correct or unset QUORATE_TOKEN, QUORATE_TOKEN_FILE or QUORATE_USER"
 )
 COMPACTED = r"the watch needs revision \d+, but the history begins at revision \d+"
 REPLACED = "the data of the cluster was replaced since the watch began"
@@ -27,7 +27,9 @@ NO_ACCESS = {
     "rust": BAD_TOKEN,
     "python": f"PermissionDenied: {BAD_TOKEN}",
     "commands": f"1 quorate: {BAD_TOKEN}",
-    "http": "401 the credentials are missing or not valid; give a bearer token, or the name and password of a user",
+    "http": "401 the credentials are missing or not valid; give the name and password of a user, or a token as the "
+    "password with any name, or as a bearer token; create users with `quorate user add`. Only the node's own account "
+    "and root need none, on a cluster without certificates and logins",
     "etcd": "UNAUTHENTICATED etcdserver: invalid auth token",
 }
 # The watch of a native client notices either the new history or the new cluster first.

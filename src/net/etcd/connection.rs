@@ -271,7 +271,7 @@ impl EtcdPort {
                 %remote,
                 reason = %status.message,
                 repeats,
-                "a login at the etcd port failed; a user without a password must give the token from `quorate user add`"
+                "a login at the etcd port failed or has expired; a user without a password must give its token"
             );
         }
         result
