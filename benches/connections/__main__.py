@@ -90,7 +90,7 @@ def main() -> None:
         sys.exit(__doc__)
     pairs = int(sys.argv[3]) if len(sys.argv) == 4 else 10
     with temporary_launcher() as launcher:
-        nodes = [Node(launcher, Path(path).resolve(), name) for path, name in zip(sys.argv[1:], ("old", "new"))]
+        nodes = [Node(launcher, Path(sys.argv[at]).resolve(), name) for at, name in ((1, "old"), (2, "new"))]
         for holders in (0, HOLDERS):
             with open_sockets(holders):
                 for port in EXCHANGES:

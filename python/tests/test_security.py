@@ -31,6 +31,8 @@ def test_tls_with_tokens_and_passwords(tmp_path: Path, monkeypatch: pytest.Monke
         assert ann.transact(lambda txn: txn.get("app/k").text) == "v"
 
         watch = app.watch(prefix="app/")
+        # It would bind the administrator's command, too.
+        monkeypatch.delenv("QUORATE_TOKEN")
         for call in [
             lambda: app.get("other"),
             lambda: app.lock("other").acquire(),

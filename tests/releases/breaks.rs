@@ -13,11 +13,15 @@ use serde_json::{Value, json};
 /// Words that a command no longer accepts.
 pub const REMOVED_WORDS: [(&str, &str); 1] = [("batch", "--syntax auto")];
 
+/// Options that no longer have their default.
+pub const REMOVED_DEFAULTS: [(&str, &str); 1] = [("import", "--idle")];
+
 /// Follows the changelog's steps for a recorded command, so that it does what it did.
 pub fn upgrade_command(line: &mut String) {
     for (old, new) in [
         ("quorate range", "quorate range --locks"),
         ("quorate watch", "quorate watch --locks"),
+        ("restore backups/ --at", "restore backups/ --old-users --at"),
         (" - --timeout 120s ", " --timeout 120s -- - "),
     ] {
         *line = line.replace(old, new);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::internal::cli::check_words;
 
-use crate::breaks::REMOVED_WORDS;
+use crate::breaks::{REMOVED_DEFAULTS, REMOVED_WORDS};
 use crate::recorded::{read_json, report, with_interfaces};
 
 /// An element of `commands.json`.
@@ -85,6 +85,9 @@ fn options_keep_their_defaults_and_environment_variables() {
         let help = help(command).unwrap_or_else(|error| panic!("{error}"));
         let mut problems = Vec::new();
         for (option, notes) in notes {
+            if REMOVED_DEFAULTS.contains(&(command, option)) {
+                continue;
+            }
             let entry = entry(&help, option).unwrap_or_default();
             let missing = notes.iter().filter(|note| !entry.contains(*note));
             problems.extend(missing.map(|note| format!("`quorate {command} {option}` has no {note}")));

@@ -20,7 +20,7 @@ use quorate::internal::logic::kv::op::{Command, LoadStep, Op, OpResult};
 use quorate::internal::maintenance::import::verify_snapshot;
 use serde_json::{Value, json};
 
-use super::client::{Etcd, b64, number, put, range, with};
+use super::client::{Etcd, number, put, range, with};
 use super::security::{Authority, add_user};
 use super::{Port, single_node};
 
@@ -258,13 +258,17 @@ async fn a_snapshot_and_an_import_need_a_user_who_may_read_everything() {
 
     let (new, etcd, _new_port) = single_node("").await;
     let url = format!("https://{}", port.of(1).replace("127.0.0.1", "localhost"));
+    let own = common::succeed(&mut common::quorate(
+        &new.addresses,
+        &["user", "add", "root", "--admin", "--timeout", "60s"],
+    ));
     let import = |flags: &[(&str, &str)], user: &str, password: &str| {
         let args = ["import", "--from-etcd", &url, "--idle", "1ms", "--etcd-user", user, "--timeout", "60s"];
         let mut command = common::quorate(&new.addresses, &args);
         for (flag, file) in flags {
             command.arg(flag).arg(dir.path().join(file));
         }
-        common::run(command.env("ETCDCTL_PASSWORD", password.trim()))
+        common::run(command.env("ETCDCTL_PASSWORD", password.trim()).env("QUORATE_TOKEN", own.trim()))
     };
     let tls = [("--etcd-cacert", "client_authority"), ("--etcd-cert", "certificate"), ("--etcd-key", "key")];
     for (flags, user, password, code, message) in [
@@ -272,14 +276,18 @@ async fn a_snapshot_and_an_import_need_a_user_who_may_read_everything() {
         (&tls[..1], "root", &admin, 3, "check the URL, its scheme and the certificates"),
         (&tls, "root", "wrong", 1, "authentication failed"),
         (&tls, "app", token.expose(), 1, "permission denied; pass --etcd-user"),
+        // Only `quorate etcd` has snapshots with users in etcd's format.
+        (&tls, "root", &admin, 1, "run `quorate user logins on`"),
     ] {
         let (found, _, stderr) = import(flags, user, password);
         assert!(found == Some(code) && stderr.contains(message), "{found:?} {stderr}");
         assert!(etcd.keys(range("\0", "\0")).await.is_empty(), "the cluster stays open");
     }
+    assert_eq!(new.run(&["user", "logins", "on", "--timeout", "60s"]).0, Some(0));
     let (code, _, stderr) = import(&tls, "root", &admin);
-    assert!(code == Some(0) && stderr.contains("etcd has authentication enabled"), "{stderr}");
-    assert_eq!(etcd.call("kv/range", range("secret", "")).await["kvs"][0]["value"], b64("1"));
+    assert!(code == Some(0) && stderr.contains("were not imported"), "{stderr}");
+    let mut get = common::quorate(&new.addresses, &["get", "secret", "--timeout", "60s"]);
+    assert_eq!(common::succeed(get.env("QUORATE_TOKEN", own.trim())), "1");
 }
 
 #[test]

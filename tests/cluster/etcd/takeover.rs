@@ -400,7 +400,7 @@ async fn all_that_a_node_and_the_commands_write_is_private_except_certificates()
     };
 
     let running = start().await;
-    member.write("backup", b"an earlier one");
+    member.write("backup", b"");
     run(&["user", "add", "app", "--write", "app/", "--timeout", "60s"]);
     run(&["backup", "backup", "--timeout", "60s"]);
     run(&["cert", "certificates"]);

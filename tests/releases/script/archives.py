@@ -152,7 +152,7 @@ def record_archive(program: Program, directory: Path) -> None:
             r.quorate("role list")
 
         r.start()
-        restore(f"--at {times['based']}")
+        restore(f"--old-users --at {times['based']}")
         expect(list(r.quorate("user list")), ["removed"], "the users of the base")
         found_again(r)
         restore(f"--at {times['merged']}")

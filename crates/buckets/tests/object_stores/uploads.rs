@@ -91,6 +91,8 @@ fn other_stores_and_other_checksums_get_no_md5() {
         [("gs://b/k", None), ("az://b/k", None), ("s3://b--z1--x-s3/k", None), ("s3://b/k", Some("sha256"))]
     {
         let mut server = Server::start(Store::answer);
+        // The model has no sessions.
+        server.set("AWS_S3_EXPRESS", "false");
         if let Some(algorithm) = algorithm {
             server.set("AWS_CHECKSUM_ALGORITHM", algorithm);
         }
