@@ -34,6 +34,9 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const NEWS_INTERVAL: Duration = Duration::from_secs(1);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
+const DIVERGED: &str =
+    "it has other keys at the same revision, so one of the two is damaged; start a third member";
+
 struct Participant {
     exchange: Arc<Exchange>,
     directory: Directory,
@@ -56,7 +59,7 @@ pub(super) async fn run(
     directory: Directory,
     transport: &Arc<dyn Transport>,
 ) -> Result<(), Failure> {
-    let Data { member, version, progress, committed, replayed, cluster, machine, meta, .. } = data;
+    let Data { member, version, progress, digest, committed, replayed, cluster, machine, meta, .. } = data;
     tracing::info!(
         member = %format_args!("{member:x}"),
         %version,
@@ -81,7 +84,7 @@ pub(super) async fn run(
     let mut participant = Participant {
         exchange: exchange.clone(),
         directory,
-        offer: Offer { member, progress, ..Offer::default() },
+        offer: Offer { member, progress, digest, ..Offer::default() },
         committed,
         own: cluster,
         own_store: Some((machine, meta)),
@@ -164,6 +167,9 @@ impl Participant {
                         Heard::Refused(reason) => {
                             let text = format!("the cluster at {address} refuses this member: {reason}");
                             return Err(Failure::damaged(text));
+                        }
+                        Heard::Offer(offer) if offer.contradicts(&self.offer) => {
+                            self.heard.insert(address, Heard::Problem(DIVERGED.to_owned()));
                         }
                         heard => drop(self.heard.insert(address, heard)),
                     }

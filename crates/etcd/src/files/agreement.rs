@@ -39,6 +39,8 @@ pub struct Progress {
 pub struct Offer {
     pub member: u64,
     pub progress: Progress,
+    /// A hash of its keys.
+    pub digest: u64,
     pub promised: Ballot,
     pub accepted: Ballot,
     /// Whether it [can lead](Offer::can_lead). Members that are behind it then open no ballots.
@@ -67,6 +69,16 @@ impl Offer {
     /// stored, so one for the last round would block the agreement even after the faulty member has gone.
     pub fn is_possible(&self) -> bool {
         self.accepted <= self.promised && self.promised.round <= MAX_ROUND
+    }
+
+    /// Whether two members have other keys at the same revision, and neither has accepted data yet. One of them is
+    /// damaged, so they must not count each other towards a majority.
+    pub fn contradicts(&self, other: &Offer) -> bool {
+        let is_own = |offer: &Offer| offer.accepted == Ballot::default();
+        self.progress.revision == other.progress.revision
+            && self.digest != other.digest
+            && is_own(self)
+            && is_own(other)
     }
 
     fn rank(&self) -> (Ballot, Progress, u64) {
@@ -133,6 +145,15 @@ mod tests {
 
     fn offer(member: u64, term: u64, index: u64) -> Offer {
         Offer { member, progress: Progress { term, index, revision: 0 }, ..Offer::default() }
+    }
+
+    #[test]
+    fn members_with_other_keys_at_one_revision_contradict_each_other_until_one_has_accepted() {
+        let (intact, damaged) = (offer(1, 3, 10), Offer { digest: 1, ..offer(2, 4, 11) });
+        assert!(intact.contradicts(&damaged) && !intact.contradicts(&offer(3, 3, 9)));
+        let later = Offer { progress: Progress { revision: 1, ..damaged.progress }, ..damaged };
+        let accepted = Offer { accepted: Ballot { round: 1, member: 1 }, ..intact };
+        assert!(!intact.contradicts(&later) && !damaged.contradicts(&accepted));
     }
 
     #[test]

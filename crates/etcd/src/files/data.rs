@@ -7,10 +7,12 @@ use quorate_logic::cluster::{Catalog, ClusterMap, Member, Profile, RESERVED_KEYS
 use quorate_logic::features::NEWEST;
 use quorate_logic::ids::{GroupId, LogPosition, NodeId, ShardId};
 use quorate_logic::kv::limits::caps;
+use quorate_logic::kv::op::{OpResult, Range, Record};
 use quorate_logic::kv::{Machine, Seed, quoted};
 use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 use quorate_logic::raft::membership::Membership;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::agreement::{Progress, Quorum};
 use super::members::Members;
@@ -71,6 +73,8 @@ pub struct Data {
     pub member: u64,
     pub version: Version,
     pub progress: Progress,
+    /// A hash of the keys, with their values, versions and revisions.
+    pub digest: u64,
     /// The last entry that the member knows to be committed.
     pub committed: LogPosition,
     /// The number of entries that were only in the log.
@@ -114,6 +118,7 @@ impl Data {
             member: wal.member,
             version,
             progress,
+            digest: digest_of(&machine),
             committed,
             replayed,
             cluster,
@@ -122,6 +127,25 @@ impl Data {
             warnings,
         })
     }
+}
+
+fn digest_of(machine: &Machine) -> u64 {
+    let store = machine.freeze();
+    let mut hasher = Xxh3::new();
+    let mut range = Range { max_bytes: 1 << 20, ..Range::default() };
+    while let OpResult::Records { records, next } = store.range(&range).result {
+        for Record { key, value, version, created, modified, .. } in &records {
+            let numbers = [key.len() as u64, value.len() as u64, *version, *created, *modified];
+            [numbers.map(u64::to_le_bytes).as_flattened(), key, value]
+                .iter()
+                .for_each(|bytes| hasher.update(bytes));
+        }
+        if next.is_empty() {
+            break;
+        }
+        range.start = next;
+    }
+    hasher.digest()
 }
 
 /// Every member gets a node, and every voter is a founder: one without a name may have started all the same.
