@@ -1,12 +1,14 @@
 """The memory of the follower and of a restore for ten times the changes, and the time of a restore.
 
 One node has 100,000 keys with values of 256 bytes, which `quorate bench put` overwrites while a follower writes to a
-bucket. Each archive is restored to a new node at five drawn times, in turn with a plain backup of the same keys. The
-time is that of `quorate restore`, and the memory is the highest resident memory of that command.
+bucket. Each archive is restored to a new node at five times that are the slowest to restore, each just before a drawn
+base or at the end, in turn with a plain backup of the same keys. The time is that of `quorate restore`, and the memory
+is the highest resident memory of that command.
 """
 
 import random
 import statistics
+from datetime import datetime, timedelta
 
 from rig import Rig, bounds, peak_mib, url
 
@@ -38,10 +40,9 @@ def measure(rig: Rig) -> None:
         rig.stop(follower)
         line = rig.line(place)
         plain, timed = [], []
-        periods = [bounds(period) for period in line["periods"]]
-        weights = [(last - first).total_seconds() + 0.001 for first, last in periods]
-        for first, last in draw.choices(periods, weights, k=restores):
-            at = (first + (last - first) * draw.random()).isoformat(timespec="milliseconds")
+        ends = [datetime.fromisoformat(base["time"]) - timedelta(milliseconds=1) for base in line["bases"][1:]]
+        for end in draw.choices([*ends, bounds(line["periods"][-1])[1]], k=restores):
+            at = end.isoformat(timespec="milliseconds")
             with rig.new_node():
                 plain.append(rig.run("restore", backup))
             with rig.new_node():

@@ -11,6 +11,7 @@ use super::text::{Keep, option, printable};
 use super::times;
 use crate::client::Client;
 use crate::maintenance::archive::{ArchiveError, DIRECTORY, Hole, Lack, Line, Target, claim};
+use crate::maintenance::origin::Origin;
 use crate::maintenance::undo::Selection;
 use crate::node::exit::Failure;
 
@@ -24,11 +25,13 @@ pub(super) struct LineLocation {
 }
 
 impl LineLocation {
-    /// Opens the archive, and chooses the line that contains the start of the selection.
+    /// Opens the archive, and chooses the line that contains the start of the selection. If that must be a line
+    /// `of_cluster`, asks the cluster for its identity.
     pub(super) fn open(
         path: &Path,
         selection: &Selection,
         cluster: &ClusterArgs,
+        of_cluster: bool,
     ) -> Result<(LineLocation, Line), Failure> {
         if cluster.shard.is_some() {
             return Err(Failure::usage(
@@ -46,7 +49,14 @@ impl LineLocation {
         // If the selection starts between two lines, its first changes are in the later line.
         let first_ms = others.iter().map(|(_, (first_ms, _))| *first_ms).min();
         let time_ms = since_ms.map(|since_ms| first_ms.map_or(since_ms, |it| it.max(since_ms))).or(until_ms);
-        let line = archive.choose(&time_ms.map_or(Target::Latest, Target::At));
+        let mut own = Ok(None);
+        if of_cluster && has_several {
+            let origin =
+                cluster.run(async |client| Ok(Origin::of(client, &client.await_cluster().await?).await?))?;
+            own = archive.of_cluster(&origin, time_ms.unwrap_or(u64::MAX));
+        }
+        let line =
+            own.transpose().unwrap_or_else(|| archive.choose(&time_ms.map_or(Target::Latest, Target::At)));
         let line = line.map_err(|error| archive::explain(error, path))?;
         others.retain(|(place, _)| *place != line.place());
         let name = if has_several { line.place() } else { path.to_string_lossy().into_owned() };

@@ -102,7 +102,7 @@ pub(super) enum Command {
     ///
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
     /// the backup. Clients wait until the command has finished; with a backup from an earlier release, keep them away
-    /// yourself. If the command is interrupted, run it again.
+    /// yourself. If the command is interrupted, run it again. Keys whose time to live has ended since are left out.
     ///
     /// If the archive in the same directory knows that users, tokens or permissions were revoked later, they stay
     /// revoked, and each user has its newest token or password.
@@ -152,6 +152,9 @@ pub(super) enum Command {
         /// Restore the users as they were saved, with the tokens and permissions that were revoked later
         #[arg(long)]
         old_users: bool,
+        /// Give keys the time to live that they had left when they were saved, also if it has ended since
+        #[arg(long, conflicts_with = "keys")]
+        old_ttls: bool,
         #[command(flatten)]
         part: PartArgs,
         #[command(flatten)]
@@ -215,6 +218,7 @@ impl Command {
                 check,
                 above_revision,
                 old_users,
+                old_ttls,
                 part,
                 cluster,
             } => {
@@ -225,7 +229,7 @@ impl Command {
                 let source = Source::choose(&file, &wanted, &range, Some(&cluster), cluster.json)?;
                 let restored = match keys {
                     Some(keys) => part.run(&source, &keys, port.port.as_deref(), check, &cluster),
-                    None => restore(&source, &port, check, above_revision, old_users, &cluster),
+                    None => restore(&source, &port, check, above_revision, old_users, old_ttls, &cluster),
                 };
                 restored.map_err(|failure| source.with_remedy(failure, &file))
             }
@@ -406,6 +410,7 @@ fn restore(
     only_checks: bool,
     seen_revision: Option<u64>,
     wants_old_users: bool,
+    wants_old_ttls: bool,
     cluster: &ClusterArgs,
 ) -> Result<u8, Failure> {
     let mut knows_later_users = false;
@@ -427,7 +432,8 @@ fn restore(
         None => {
             let later_users = if wants_old_users { Vec::new() } else { revocations::later_users(source)? };
             knows_later_users = !later_users.is_empty();
-            let options = Options { port_move: port.port_move(), seen_revision, later_users };
+            let now_ms = (!wants_old_ttls).then(times::now_ms);
+            let options = Options { port_move: port.port_move(), seen_revision, later_users, now_ms };
             restore_backup(source, &options, only_checks, cluster)?
         }
     };

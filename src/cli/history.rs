@@ -154,7 +154,7 @@ impl Args {
     }
 
     fn run_with_archive(&self, path: &Path, keys: &Keys, mut selection: Selection) -> Result<u8, Failure> {
-        let (place, mut line) = LineLocation::open(path, &selection, &self.cluster)?;
+        let (place, mut line) = LineLocation::open(path, &selection, &self.cluster, false)?;
         if self.selection.has_revisions() {
             let shards = line.shards().map_err(|error| place.explain(error))?;
             selection = self.selection.resolve_in(Sharding::new(shards), selection)?;
@@ -205,6 +205,8 @@ impl Args {
         let progress = Progress::waiting("reading the archive".to_owned());
         let times_ms = (selection.request.since_ms, selection.request.until_ms);
         let whole = Walk::new(line, times_ms, &selection.revisions, times::now_ms())?;
+        let (start, end) = selection.bounds();
+        let whole = whole.within(&start, &end);
         let is_wanted = selection.key_filter();
         let limit = self.limit.unwrap_or(usize::MAX);
         let mut shards = BTreeMap::<ShardId, Vec<Line>>::new();

@@ -4,6 +4,7 @@
 //! copies the offset. Other output is in UTC.
 
 use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
@@ -31,12 +32,28 @@ pub(super) fn now_ms() -> u64 {
 
 /// Parses a duration before now, or a date and a time. The default zone is the local one.
 pub(super) fn parse(text: &str) -> Result<Span, Failure> {
+    let needs_zone =
+        || parse_at(text, 0, &Utc) != parse_at(text, 0, &FixedOffset::west_opt(3600).expect("an hour"));
+    if let Some(zone) = std::env::var("TZ").ok().filter(|zone| !is_zone(zone) && needs_zone()) {
+        return Err(Failure::usage(format!(
+            "TZ={zone} names no time zone of this machine, so {text:?} is not clear; correct it, or add a zone"
+        )));
+    }
     parse_at(text, now_ms(), &Local).map_err(|why| {
         Failure::usage(format!(
             "{why}; write a duration before now (15m, 2h, 1d), a time (14:30, 'yesterday 14:30'), or a date and a time \
              with or without a zone ('2027-01-02 14:30', 2027-01-02T14:30:00Z, 2027-01-02T14:30+01:00)"
         ))
     })
+}
+
+/// Whether the value of `TZ` is a rule with an offset, or the name of a zone. Others are silently taken for UTC.
+fn is_zone(value: &str) -> bool {
+    let name = value.trim_start_matches(':');
+    let is_rule = name.split(',').next().is_some_and(|it| it.contains(char::is_numeric) && !it.contains('/'));
+    is_rule
+        || ["", "UTC", "Etc/UTC", "GMT", "localtime"].contains(&name)
+        || Path::new("/usr/share/zoneinfo").join(name).is_file()
 }
 
 /// Tells a user at a terminal that a time without a zone was read as local time. The user may have copied it from a

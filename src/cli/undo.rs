@@ -68,8 +68,11 @@ impl Args {
                 "say which changes to take back with --since, --by or --revision; `quorate history` shows them",
             ));
         }
-        let opened =
-            self.selection.backup.as_ref().map(|path| LineLocation::open(path, &selection, &self.cluster));
+        let opened = self
+            .selection
+            .backup
+            .as_ref()
+            .map(|path| LineLocation::open(path, &selection, &self.cluster, true));
         let (place, line) = opened.transpose()?.unzip();
         self.cluster.run(async |client| {
             let mut undo = Undo { args: &self, client, keys: &keys, place, restored_ms: None };
@@ -209,8 +212,7 @@ impl Undo<'_> {
             UndoError::Archive(error) => return place.explain(error),
             UndoError::Foreign => format!(
                 "the archive in {} is of another cluster: nothing shows that this one has written it, or was restored \
-                 from it (which only an administrator can see). Check the endpoints; to copy keys from one cluster to \
-                 another, use `{restore}`",
+                 from it. Check the endpoints; to copy keys from one cluster to another, use `{restore}`",
                 place.name
             ),
             UndoError::Holes(ref gaps) => format!(

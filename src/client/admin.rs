@@ -4,7 +4,7 @@ use super::{Client, unexpected_response};
 use crate::logic::access::{AccountChange, Roster};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Top;
-use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap};
+use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, Identity};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
@@ -44,11 +44,18 @@ impl Client {
         if let Some((_, id)) = known.filter(|(after, _)| *after == gaps) {
             return Ok(Some(id));
         }
-        let AdminReply::Integrity(integrity) = self.admin(None, AdminRequest::Integrity).await? else {
-            return Err(unexpected_response());
-        };
-        *self.runtime.data_id.lock() = integrity.data_id.map(|id| (gaps, id));
-        Ok(integrity.data_id)
+        // Half of the bits keep a cursor short.
+        let id = self.identity().await?.id().map(|id| id as u32);
+        *self.runtime.data_id.lock() = id.map(|id| (gaps, id));
+        Ok(id)
+    }
+
+    /// Returns the identity of the cluster's data, as far as the answering node knows it.
+    pub(crate) async fn identity(&self) -> Result<Identity, ClerkError> {
+        match self.admin(None, AdminRequest::Integrity).await? {
+            AdminReply::Integrity(integrity) => Ok(integrity.identity),
+            _ => Err(unexpected_response()),
+        }
     }
 
     /// Returns how long a node has taken for its requests.

@@ -29,6 +29,7 @@ mod tidy;
 mod users;
 
 use std::io;
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -39,13 +40,16 @@ pub(crate) use self::format::{Block, Change, Point};
 pub(crate) use self::index::{Cause, Gap};
 pub(crate) use self::line::{About, Line};
 pub(crate) use self::lines::{Archive, DIRECTORY};
-pub(crate) use self::rebuild::{Rebuilt, is_rebuilt_from, rebuild};
+pub(crate) use self::rebuild::{Rebuilt, rebuild};
 pub(crate) use self::store::{Listed, Store, offload};
 pub(crate) use self::target::Target;
 use super::backup::BackupError;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Revision;
+
+/// How much later than its interval a follower may write, and still count as being at work.
+pub(crate) const LATENESS: Duration = Duration::from_secs(4);
 
 /// Why an archive cannot be written or read. Times are in milliseconds since 1970; the commands format them.
 #[derive(Debug, Error)]
@@ -65,6 +69,9 @@ pub(crate) enum ArchiveError {
     NoBase,
     #[error("the archive begins later")]
     TooEarly { first_ms: u64 },
+    /// Nothing shows what the cluster had after this time.
+    #[error("the archive ends earlier")]
+    TooLate { last_ms: u64 },
     #[error("the archive has a gap there")]
     InGap(Gap),
     #[error("the archive does not have revision {revision} of {shard}")]
@@ -72,6 +79,12 @@ pub(crate) enum ArchiveError {
     /// The names of the lines among which the user must choose.
     #[error("the archive has the data of several clusters")]
     Ambiguous(Vec<String>),
+    /// The follower of another cluster is writing this line.
+    #[error(
+        "another cluster, {cluster:?}, is alive and is saved to {line}; give each cluster its own place, or stop that \
+         cluster's follower first"
+    )]
+    Occupied { line: String, cluster: String },
 }
 
 /// A file that is missing, truncated or damaged.

@@ -9,7 +9,7 @@
 //! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
 //! `listing` reads the keys of a backup without a cluster. `series` decides which backups in a directory supersede each
 //! other, using the metadata that `trailer` appends to each. `falls` spares the backups from before a large loss of
-//! keys. `record` reads the cluster's identity, and reports a verified backup to the cluster.
+//! keys. `record` reports a verified backup to the cluster.
 
 mod earlier_leases;
 pub(crate) mod falls;
@@ -43,12 +43,13 @@ pub(crate) use self::placing::Options;
 pub(crate) use self::port_move::PortMove;
 use self::series::Totals;
 use super::load::{self, Summary};
+use super::origin::Origin;
 use super::plan::Plan;
 use super::revisions::Calendar;
 use crate::client::{Client, Moment, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
+use crate::logic::cluster::{ClusterMap, RESERVED_KEYS, Source};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
@@ -131,6 +132,15 @@ impl Target {
         self.writer().write_all(&part.encode()).map_err(unwritable)
     }
 
+    /// Writes what is buffered, and makes a file durable.
+    fn finish(&mut self) -> Result<(), BackupError> {
+        self.writer().flush().map_err(unwritable)?;
+        match self {
+            Target::File(file) => file.get_ref().sync_all().map_err(unwritable),
+            Target::Stream(_) => Ok(()),
+        }
+    }
+
     /// Returns the position of the next part, or `None` for a stream.
     fn position(&mut self) -> Result<Option<u64>, BackupError> {
         match self {
@@ -171,17 +181,25 @@ pub(crate) async fn save_with_summary(
     date: Option<SystemTime>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Summary, BackupError> {
-    Ok(save_with_totals(client, out, date, progress).await?.0)
+    let origin = Origin::of(client, &client.await_cluster().await?).await?;
+    let (summary, totals) = save_with_totals(client, out, date, &origin, progress).await?;
+    trailer::append(out, &totals, None).map(|()| summary)
 }
 
-/// Like [`save_with_summary`], but also returns the totals from which the backup's series is determined.
+/// Like [`save_with_summary`], but returns the totals for the [`trailer`], which the caller must append.
 pub(crate) async fn save_with_totals(
     client: &Client,
     out: &mut Target,
     date: Option<SystemTime>,
+    origin: &Origin,
     progress: &dyn Fn(u64, u64),
 ) -> Result<(Summary, Totals), BackupError> {
-    save_at(client, out, date, None, progress).await
+    let (summary, totals) = save_at(client, out, date, None, progress).await?;
+    // A client continues with whatever cluster answers at its addresses.
+    if origin.identity.id().zip(client.identity().await?.id()).is_some_and(|(before, now)| before != now) {
+        return Err(ClerkError::Unavailable("the cluster was replaced during the backup".to_owned()).into());
+    }
+    Ok((summary, Totals { identity: origin.identity.clone(), ..totals }))
 }
 
 /// Saves the keys at a recent consistent snapshot, with the given users and leases. Returns the number of keys.
@@ -247,9 +265,6 @@ async fn save_at(
     let keys = totals.keys;
     out.part(&Part::End { keys })?;
     out.writer().flush().map_err(unwritable)?;
-    if let Target::File(file) = out {
-        file.get_ref().sync_all().map_err(unwritable)?;
-    }
     if was_restoring || is_restoring(client).await {
         let text = "a restore to this cluster has not finished, so the backup may lack keys and users; repeat \
                     `quorate restore`, and keep the backup that it reads";
@@ -383,6 +398,13 @@ pub(super) struct Reader<'a> {
     has_revisions: bool,
     /// The number of keys so far.
     pub(super) keys: u64,
+    /// The revisions of the shards so far.
+    revisions: Vec<Revision>,
+    /// Those of the trailer, once the backup is read to its end.
+    totals: Totals,
+    /// The time that is taken off each time to live, and the number of keys that it has ended.
+    age_ms: u64,
+    expired: u64,
 }
 
 impl<'a> Reader<'a> {
@@ -409,6 +431,10 @@ impl<'a> Reader<'a> {
             roster: Roster::default(),
             has_revisions,
             keys: 0,
+            revisions: Vec::new(),
+            totals: Totals::default(),
+            age_ms: 0,
+            expired: 0,
         };
         let Part::Begin { id, cluster } = reader.part()? else { return Err(misplaced_part()) };
         reader.id = id;
@@ -432,8 +458,29 @@ impl<'a> Reader<'a> {
         self.roster.clone()
     }
 
-    /// Takes from the saved users what they have lost since. Returns the warnings about that.
-    fn keep_revocations(&mut self, options: &Options) -> Vec<String> {
+    /// Returns what a cluster records when it is filled from this backup, which must be read to its end.
+    fn source(&self) -> Source {
+        Source {
+            archived: self.totals.archived.clone(),
+            ..self.totals.identity.as_source(self.revisions.clone())
+        }
+    }
+
+    fn expiry_warning(&self) -> Option<String> {
+        (self.expired > 0).then(|| {
+            format!(
+                "the time to live of {} of the keys has ended since the backup, so they are left out; to get them, \
+                 restore to a new cluster with --old-ttls",
+                self.expired
+            )
+        })
+    }
+
+    /// Takes from the saved users and keys what they have lost since. Returns the warnings about the users.
+    fn catch_up(&mut self, options: &Options) -> Vec<String> {
+        // The date has whole seconds.
+        let ages = options.now_ms.zip(date_of(self.id));
+        self.age_ms = ages.map_or(0, |(now_ms, date_ms)| now_ms.saturating_sub(date_ms + 1000));
         let mut roster = self.whole_roster();
         let mut warnings =
             Vec::from_iter(options.later_users.iter().flat_map(|later| roster.keep_revocations(later)));
@@ -453,11 +500,27 @@ impl<'a> Reader<'a> {
 
     /// Returns the next part; `None` at the end, which must agree with the number of keys that were read.
     pub(super) fn next(&mut self) -> Result<Option<Part>, BackupError> {
-        let part = self.part()?;
-        match &part {
-            Part::Records(records) => self.keys += records.len() as u64,
-            Part::Keys(records) => self.keys += records.len() as u64,
-            Part::End { keys } if *keys == self.keys => return Ok(None),
+        let mut part = self.part()?;
+        let mut lives = |left_ms: Option<&mut u64>| {
+            self.keys += 1;
+            let Some(left_ms) = left_ms.filter(|_| self.age_ms > 0) else { return true };
+            *left_ms = left_ms.saturating_sub(self.age_ms);
+            self.expired += u64::from(*left_ms == 0);
+            *left_ms > 0
+        };
+        match &mut part {
+            Part::Records(records) => {
+                records.retain_mut(|SavedKey(.., ttl_ms)| lives((*ttl_ms > 0).then_some(ttl_ms)))
+            }
+            Part::Keys(records) => records.retain_mut(|record| match &mut record.lifetime {
+                Lifetime::Ttl(left_ms) => lives(Some(left_ms)),
+                Lifetime::Forever | Lifetime::Lease(_) => lives(None),
+            }),
+            Part::Shard { revision, .. } => self.revisions.push(*revision),
+            Part::End { keys } if *keys == self.keys => {
+                self.totals = trailer::read(&mut self.from)?.unwrap_or_default();
+                return Ok(None);
+            }
             Part::End { keys } => {
                 return Err(BackupError::Damaged(format!("it has {} keys, expected {keys}", self.keys)));
             }
@@ -568,13 +631,17 @@ pub(super) fn misplaced_part() -> BackupError {
 }
 
 /// Writes all keys and users of a backup to a cluster without keys, and returns the number of keys. The cluster may
-/// have another number of shards, and keeps its own users. An interrupted restore may be repeated. `progress` is called
+/// have another number of shards, and keeps its own users. Keys whose time to live has ended since are left out. An
+/// interrupted restore may be repeated. `progress` is called
 /// with the number of written keys. Warnings are logged.
 ///
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
-    Ok(restore_stream(client, Box::new(from), &Options::default(), progress).await?.logged())
+    // A simulation's backups have the date of the real clock.
+    let now_ms = client.simulated_since().is_none().then(|| client.unix_time_ms());
+    let options = Options { now_ms, ..Options::default() };
+    Ok(restore_stream(client, Box::new(from), &options, progress).await?.logged())
 }
 
 /// Like [`restore`], but returns the warnings.
@@ -585,7 +652,7 @@ pub(crate) async fn restore_stream(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let mut reader = Reader::new(from)?;
-    let revoked = reader.keep_revocations(options);
+    let revoked = reader.catch_up(options);
     let summary = if is_loaded(&reader, options)? {
         loading::restore_stream(client, reader, options, progress).await?
     } else {
@@ -616,7 +683,7 @@ pub(crate) async fn plan_restore<'a>(
         return Err(BackupError::Refused(layout::HAS_NAMES.to_owned()));
     }
     let mut reader = Reader::new(from)?;
-    let revoked = reader.keep_revocations(options);
+    let revoked = reader.catch_up(options);
     if !is_loaded(&reader, options)? {
         let summary = plan_puts(client, reader).await?.with_warnings(revoked);
         return Ok(Planned { client, options, load: None, summary });
@@ -634,7 +701,7 @@ impl Planned<'_> {
         progress: &dyn Fn(u64),
     ) -> Result<Summary, BackupError> {
         let mut reader = Reader::new(from)?;
-        let revoked = reader.keep_revocations(self.options);
+        let revoked = reader.catch_up(self.options);
         let summary = match self.load {
             Some(load) => load.run(self.client, reader, self.options, progress).await?,
             None => restore_with_puts(self.client, reader, self.options, progress).await?,
@@ -711,7 +778,7 @@ async fn restore_with_puts(
     let mut warnings = Vec::new();
     let put = async |client: &Client| put_keys(client, &mut reader, &mut summary, progress).await;
     load::behind_logins(client, has_logins, &mut warnings, put).await?;
-    summary.warnings.extend(warnings);
+    summary.warnings.extend(warnings.into_iter().chain(reader.expiry_warning()));
     Ok(summary)
 }
 

@@ -21,6 +21,7 @@ use super::load::{self, Summary};
 use super::plan::{Plan, size_of};
 use crate::client::{Client, Loader};
 use crate::logic::access::Users;
+use crate::logic::cluster::Source;
 use crate::logic::etcd::accounts::{Stored, roster};
 use crate::logic::etcd::keyspace::{Keyspace, lease_id, record};
 use crate::logic::etcd::proto::KeyValue;
@@ -191,8 +192,10 @@ impl<'a> Destination<'a> {
             self.loader.add_lease(lease).await?;
         }
         self.loader.flush().await?;
+        let source = Source { revisions: vec![source_revision], ..Source::default() };
         let revisions =
-            load::open(self.client, vec![self.loader], after, added.has_logins, &mut warnings).await?;
+            load::open(self.client, vec![self.loader], after, source, added.has_logins, &mut warnings)
+                .await?;
         let summary = Summary { keys, users: 0, warnings };
         Ok(Imported { summary, leases: count, source_revision, revision: revisions[0] })
     }

@@ -11,10 +11,11 @@ use std::path::Path;
 
 use futures_util::future::{join_all, try_join_all};
 
+use super::origin::note_source;
 use crate::client::{Client, Loader};
 use crate::logic::access::{Access, AccountChange, Roster, Token, User};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::ClusterChange;
+use crate::logic::cluster::{ClusterChange, Source};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LoadStatus, Revision};
@@ -67,9 +68,11 @@ pub(super) async fn open(
     client: &Client,
     loaders: Vec<Loader>,
     after: Revision,
+    source: Source,
     has_logins: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Revision>, ClerkError> {
+    note_source(client, source).await?;
     let open = async |client: &Client| {
         let opening = loaders.into_iter().map(|loader| loader.continued_by(client).open(after));
         let revisions = try_join_all(opening).await?;

@@ -11,6 +11,7 @@ pub(crate) mod export;
 pub(crate) mod force;
 pub mod import;
 pub(crate) mod load;
+pub(crate) mod origin;
 pub(crate) mod plan;
 pub(crate) mod publish;
 pub mod recover;

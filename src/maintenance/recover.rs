@@ -166,10 +166,12 @@ impl Recovery {
         let mut catalog = self.data.files.read_catalog()?;
         let mut logged: Option<Catalog> = None;
         let mut known = 0;
+        let mut revisions = Vec::new();
         for id in shards.keys() {
             let machine = self.data.replay(*id)?;
             // Leases and transactions are numbered on from the last raise, too, with at most one for each entry.
             known = known.max(machine.stats().revision.saturating_add(machine.applied()));
+            revisions.extend((*id != ShardId::SYSTEM).then(|| machine.stats().revision));
             if *id == map.system_shard()
                 && let Ok(reply) = machine.read(&Op::Get { key: CATALOG_KEY.into() })
                 && let OpResult::Record(Some(record)) = reply.result
@@ -182,10 +184,11 @@ impl Recovery {
             vacancies = catalog.vacancies.clone();
             vacancies.add_recovery(&self.map, me);
         }
-        if vacancies != catalog.vacancies {
-            // The file may lack what the log has, and from now on supersedes it.
-            let newest = logged.filter(|logged| logged.supersedes(&catalog)).unwrap_or(catalog);
-            catalog = Catalog { number: map.number, vacancies, ..newest };
+        // The file may lack what the log has, and from now on supersedes it.
+        let newest = logged.filter(|logged| logged.supersedes(&catalog)).unwrap_or_else(|| catalog.clone());
+        let identity = newest.identity(&self.map).recovered(map.recovery, revisions);
+        if vacancies != catalog.vacancies || identity != newest.identity {
+            catalog = Catalog { number: map.number, vacancies, identity, ..newest };
         }
         let revision = revision_after(known, self.map.recovery, now_us);
         let batches: Vec<Batch> =

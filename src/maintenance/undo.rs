@@ -24,6 +24,7 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use thiserror::Error;
 use tokio::time::timeout;
@@ -100,6 +101,14 @@ impl Selection {
             let Audit { start, end, .. } = &selection.request;
             let is_within = || *key >= **start && (end.is_empty() || *key < **end);
             if selection.patterns.is_empty() { is_within() } else { selection.selects(key) }
+        }
+    }
+
+    /// Returns the start and the end of a range with all selected keys.
+    pub(crate) fn bounds(&self) -> (Bytes, Bytes) {
+        match &self.ranges()[..] {
+            [only] => (only.start.clone(), only.end.clone()),
+            _ => Default::default(),
         }
     }
 

@@ -12,6 +12,8 @@ mod sequel;
 mod states;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod year;
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
@@ -49,8 +51,12 @@ const KEPT: &str = "pruning keeps each state of the period";
 const CLAIM: &str = "the archive has all changes up to the time in its claim";
 const RESTORES: &str = "a rebuilt state restores into another cluster";
 const NEW_LINE: &str = "a cluster whose data is replaced begins a new line, and leaves the old one alone";
-const CHECKS: &[&str] =
-    &[STATE, WHOLE, ORDER, TIME, LEASES, USERS, REFUSAL, INTACT, CHANGES, KEPT, CLAIM, RESTORES, NEW_LINE];
+const IDENTITY: &str =
+    "a cluster keeps its ID until its data is replaced, and then knows where that came from";
+const CHECKS: &[&str] = &[
+    IDENTITY, STATE, WHOLE, ORDER, TIME, LEASES, USERS, REFUSAL, INTACT, CHANGES, KEPT, CLAIM, RESTORES,
+    NEW_LINE,
+];
 
 const IN_GAP: &str = "a time was refused as within a gap";
 const WRONG_CLOCKS: &str = "times were not compared, because the clocks of the nodes jump";

@@ -142,7 +142,9 @@ impl Cluster {
     fn start_with(options: ClusterOptions, observer: fn(&Watch, NodeId) -> ObserverHandle) -> Cluster {
         let ClusterOptions { seed, nodes, groups, spares, mut config, timeline } = options;
         let mut random = fastrand::Rng::with_seed(seed);
-        config.cluster.id = "sim".to_owned();
+        if config.cluster.id == Config::default().cluster.id {
+            config.cluster.id = "sim".to_owned();
+        }
         let node = |id: NodeId| {
             let group = groups.get(id.0 as usize - 1).copied().unwrap_or(GroupId(1));
             ClusterNode { id, address: address(id), group, ..ClusterNode::default() }

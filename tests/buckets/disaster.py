@@ -113,6 +113,8 @@ class Faults:
             before = self.revisions()
             wait_for("more changes", lambda: sum(self.revisions()) > sum(before) + 10)
             self.compact(self.revisions())
+            # The nodes keep compacted changes for eight seconds.
+            time.sleep(12)
 
     def compact_old_changes(self) -> None:
         revisions = self.revisions()

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use common::wait::{block_until, with_details};
 use common::{Cluster, Shell, binary, quorate, run, signal};
@@ -165,6 +165,8 @@ fn lose_a_change(operator: &Shell, follower: &Follower) -> Value {
     // A request that is on its way may still read the first change.
     (0..3).for_each(|_| drop(operator.run("put k lost")));
     operator.run(&format!("compact {}", operator.json("get k")["modified"]));
+    // The node keeps compacted changes for eight seconds.
+    std::thread::sleep(Duration::from_secs(12));
     signal(follower.child.id(), libc::SIGCONT);
     follower.event("base", 1)
 }
@@ -210,6 +212,78 @@ async fn a_follower_that_moves_to_an_older_copy_fills_in_the_times_that_the_copy
 }
 
 #[tokio::test]
+async fn an_idle_follower_shows_that_it_is_at_work_and_keeps_a_drill_out() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    let follower = operator.follow();
+    let saved = operator.save("config", "production");
+    let line = operator.lines().remove(0);
+    assert_eq!(line["id"], operator.json("status")["id"]);
+    block_until("a later time", || text(&operator.json("check b/ --latest")["time"]) > saved);
+    let later = text(&operator.json("check b/ --latest")["time"]);
+    let (value, messages) = operator.outputs(&format!("get config --backup b/ --at {later}"));
+    assert!(value == "production" && !messages.contains("warning"), "{value} {messages}");
+
+    let other = Cluster::start_without_launcher(1, "").await;
+    let drill = operator.at(&other);
+    drill.run("restore b/ --latest");
+    let status = drill.json("status");
+    assert!(status["id"] != line["id"] && status["source"]["id"] == line["id"], "{status}");
+    drill.run("put config drill");
+    // The interval is how long the drill waits for a sign of life.
+    drill.fails("backup b/ --follow --interval 1m", 1, "is alive and is saved to");
+    assert_eq!((operator.lines().len(), &*operator.run("get config --backup b/")), (1, "production"));
+
+    // The drill gets in while the follower of production is down.
+    follower.stop();
+    drill.follow().stop();
+    let _follower = operator.start_follower("--interval 20ms");
+    operator.run("del config");
+    block_until("the two lines to overlap", || operator.attempt("check b/").0 == Some(1));
+    operator.fails("get config --backup b/", 1, "several clusters");
+    operator.run("undo config --backup b/ --yes");
+    assert_eq!(operator.run("get config"), "production");
+}
+
+#[tokio::test]
+async fn after_a_restore_a_revision_is_found_in_its_line_and_a_time_between_the_lines_is_refused() {
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    let follower = operator.follow();
+    let good = operator.save("config", "good");
+    operator.save("config", "mistake");
+    let revision = operator.json("get config")["modified"].clone();
+    follower.stop();
+    found_again(&mut cluster).await;
+    operator.run(&format!("restore b/ --at {good}"));
+    let between = chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now());
+    let between = between.to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+    let follower = operator.follow();
+    operator.save("config", "later");
+    follower.stop();
+
+    let refusal =
+        operator.fails(&format!("get config --backup b/ --at {between}"), 1, "no follower was at work");
+    assert!(operator.lines().iter().all(|line| refusal.contains(&text(&line["line"]))), "{refusal}");
+    found_again(&mut cluster).await;
+    operator.run(&format!("restore b/ --before {revision}"));
+    assert_eq!(operator.run("get config"), "good");
+}
+
+#[tokio::test]
+async fn a_line_goes_on_after_an_age_rule_has_deleted_the_id_of_the_archive() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    let follower = operator.follow();
+    operator.save("config", "first");
+    follower.stop();
+    fs::remove_file(operator.path("b/archive/id")).expect("it can be deleted");
+    let follower = operator.start_follower("--interval 20ms");
+    assert_eq!(follower.event("following", 0)["new"], false);
+    operator.save("config", "second");
+}
+
+#[tokio::test]
 async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
     let cluster = Cluster::start_sharded(4, &[1], "").await;
     let operator = operator_of(&cluster);
@@ -227,8 +301,8 @@ async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
     // A time that is pasted without quotes arrives as two arguments.
     assert_eq!(operator.run(&format!("get app/1 --backup b/ --at {}", first.replace('T', " "))), "old");
     operator.fails("get app/2 --backup b/", 1, "no such key");
-    let (value, warning) = operator.outputs("get app/8 --backup b/ --at now");
-    assert!(value == "last" && warning.contains("the archive ends at"), "{value} {warning}");
+    let refusal = operator.fails("get app/8 --backup b/ --at now", 1, "no follower was at work after");
+    assert_eq!(operator.run(&format!("get app/8 --backup b/ {}", advice(&refusal)[0])), "last");
     let refusal = operator.fails("get app/0 --backup b/ --at 3d", 1, "begins later");
     assert_eq!(operator.run(&format!("get app/0 --backup b/ {}", advice(&refusal)[0])), "old");
     operator.fails("restore b/ --at 2099-01-01", 2, "in the future");

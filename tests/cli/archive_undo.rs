@@ -278,6 +278,8 @@ fn a_key_that_may_have_changed_in_a_gap_stays_as_it_is() {
     save(&shell, "true");
     shell.run("quorate put app/b later; quorate put app/b bad; quorate put app/c later; quorate del app/c");
     compact(&shell);
+    // The node keeps compacted changes for eight seconds.
+    shell.run("sleep 12");
 
     let open_ended = format!("quorate undo --prefix app/ --since {since} --backup saved/");
     let check = |cause: &str, words: &str| {

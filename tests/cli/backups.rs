@@ -95,12 +95,33 @@ async fn a_named_backup_replaces_only_an_earlier_backup_of_its_cluster() {
     assert!(!operator.path("list").exists());
 
     found_again(&mut cluster).await;
+    (0..5).for_each(|_| drop(operator.run("put config default")));
     operator.fails("backup db.backup", 1, "a backup with 1 key of another cluster");
-    operator.run("restore db.backup");
-    operator.run("backup db.backup");
     assert_eq!(operator.run("get config --backup db.backup"), "precious");
     let in_berlin = operator.with("TZ", "CET-1CEST,M3.5.0,M10.5.0/3");
     in_berlin.fails("get config --backup backups/ --at 2026-10-25T02:30", 2, "when the clocks change");
+    let mistyped = operator.with("TZ", "Europe/Berlni");
+    mistyped.fails("restore backups/ --at 2026-10-25T14:30", 2, "names no time zone");
+    mistyped.fails("restore backups/ --at 2026-10-25T14:30Z", 2, "backups");
+}
+
+#[tokio::test]
+async fn a_restore_leaves_out_the_keys_whose_time_to_live_has_ended_since() {
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    operator.run("put session long --ttl 1h");
+    wait_until("a backup with both keys", async || {
+        operator.run("put token short --ttl 3s");
+        operator.json("backup db.backup")["keys"] == 2
+    })
+    .await;
+    found_again(&mut cluster).await;
+    wait_until("the time to live to end", async || operator.json("restore db.backup --check")["keys"] == 1)
+        .await;
+    assert_eq!(operator.json("restore db.backup --check --old-ttls")["keys"], 2);
+    let warnings = operator.json("restore db.backup")["warnings"].to_string();
+    assert!(warnings.contains("--old-ttls"), "{warnings}");
+    assert_eq!(operator.run("range"), "session\tlong\n");
 }
 
 #[tokio::test]

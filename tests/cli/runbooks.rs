@@ -65,7 +65,8 @@ async fn a_drill_restores_a_scheduled_backup() {
     operator.run("quorate backup backups/ --keep 1");
     operator.run(MISTAKE);
     let [restore, count, stop] = steps("Run a restore drill");
-    let output = operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{stop}"));
+    let output =
+        operator.run(&format!("BACKUP=backups/ WHICH=--latest SHARDS=2\n{restore}\n{count}\n{stop}"));
     assert_eq!(output.lines().last(), Some("5"), "{output}");
     assert_eq!(operator.run("quorate range"), "app/b\tnewer\nother\tkept\n", "a drill changes nothing");
 }

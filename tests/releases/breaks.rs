@@ -21,10 +21,17 @@ pub fn upgrade_command(line: &mut String) {
     for (old, new) in [
         ("quorate range", "quorate range --locks"),
         ("quorate watch", "quorate watch --locks"),
+        // These times are after the last file of a follower that has left no evidence of idle time.
+        (" --at 2027-01-05T08:23:09.368+00:00", ""),
+        (" --at 2027-01-08T21:40:11.174+00:00", ""),
+        (" --backup backups/ --at now", " --backup backups/"),
         ("restore backups/ --at", "restore backups/ --old-users --at"),
         (" - --timeout 120s ", " --timeout 120s -- - "),
     ] {
         *line = line.replace(old, new);
+    }
+    if !line.contains("--prefix") && !line.contains("--match") {
+        *line = line.replace("quorate restore ", "quorate restore --old-ttls ");
     }
 }
 

@@ -22,6 +22,8 @@ pub use self::catalog::{CATALOG_KEY, Catalog, CatalogChange, CatalogError, Confi
 #[doc(hidden)]
 pub use self::healing::{Distrust, HealError, HealRequest, Heals};
 #[doc(hidden)]
+pub use self::identity::{Identity, Source};
+#[doc(hidden)]
 pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 #[doc(hidden)]
 pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
@@ -38,6 +40,7 @@ use super::raft::membership::Placement;
 
 mod catalog;
 mod healing;
+mod identity;
 mod leaving;
 mod profiles;
 mod rebalance;

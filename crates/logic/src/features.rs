@@ -65,7 +65,10 @@ pub const OLDEST: Level = 13;
 pub const CHECKED_ENTRIES: Level = 14;
 /// Range deletions spare the [keys of locks](super::kv::lock_keys), and reads can leave them out.
 pub const LOCK_KEYS: Level = CHECKED_ENTRIES;
-/// Cursors of watches name their cluster, in a form that every node can parse.
-pub(crate) const NAMED_CURSORS: Level = CHECKED_ENTRIES;
+/// The cluster has an [identity](super::cluster::Identity), which cursors of watches name in a form that every node can
+/// parse.
+pub const IDENTITY: Level = CHECKED_ENTRIES;
+/// Lets the follower of an archive read the changes that a compaction has just removed.
+pub const COMPACTED_CHANGES: Level = CHECKED_ENTRIES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = CHECKED_ENTRIES;

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::clients::LimitWarning;
-use crate::cluster::Zones;
+use crate::cluster::{Identity, Zones};
 use crate::features::Level;
 use crate::ids::NodeId;
+use crate::is_default;
 
 /// The integrity of the data of one node. All counters but `heals` start at zero with each process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +56,9 @@ pub struct Integrity {
     /// The highest feature level that an operator allows the cluster to reach.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_level: Option<Level>,
-    /// The ID of the cluster's data, if this node knows it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data_id: Option<u32>,
+    /// Which data the cluster has, as far as this node knows.
+    #[serde(skip_serializing_if = "is_default")]
+    pub identity: Identity,
 }
 
 impl Integrity {

@@ -129,6 +129,7 @@ impl Change {
                     | CatalogChange::ClearAlarms
                     | CatalogChange::AvoidLeader { .. }
                     | CatalogChange::NoteBackup { .. }
+                    | CatalogChange::NoteSource(_)
             )
         )
     }
@@ -542,7 +543,7 @@ impl Task {
                 Change::Catalog(request, change) => newest.change_catalog(*request, change, &down),
             };
             let next = match next {
-                Ok(next) => newest.with_secret(next, self.secret),
+                Ok(next) => newest.with_id(newest.with_secret(next, self.secret)),
                 Err(error) => return Ok(Err(error)),
             };
             if next.map.number > newest.map.number {

@@ -28,7 +28,7 @@ use crate::logic::invariants::should_recount;
 use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
-use crate::messages::client::ServerError;
+use crate::messages::client::{Answer, ServerError};
 use crate::messages::shard::FeedMessage;
 use crate::net::server::budget::Memory;
 
@@ -343,6 +343,10 @@ impl Handler<WatchMessage> for WatchServer {
             matches!(message, WatchMessage::Subscriber(..)) || self.watchers.waiting() <= FEW_WATCHERS;
         match message {
             WatchMessage::Poll(changes, wait, watcher) => self.add(changes, wait, watcher, ctx),
+            WatchMessage::Audit(request, caller) => {
+                let outcome = self.copies.audit(&request, self.spec.clock.now());
+                return caller.answer(outcome.map(Answer::Kv).map_err(ServerError::of_store));
+            }
             WatchMessage::Deposed => {
                 // The clients get their newest cursor from this answer, and are redirected to the leader at their next
                 // poll.
@@ -357,9 +361,9 @@ impl Handler<WatchMessage> for WatchServer {
                     self.tick(ctx);
                 }
             }
-            WatchMessage::Compacting { store, written, is_for_ports: true } => {
+            WatchMessage::Compacting { store, written, is_for_others: true } => {
                 self.follow(None, ctx);
-                self.copies.push_for_ports(*store, written, self.spec.clock.now());
+                self.copies.push_for_others(*store, written, self.spec.clock.now());
             }
             WatchMessage::Compacting { store, written, .. } if self.watchers.journal().is_some() => {
                 self.copies.push(*store, written, self.spec.clock.now());

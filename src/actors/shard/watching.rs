@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::common::caller::Caller;
 use crate::logic::etcd::watch::EncodedEvents;
-use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Outcome, Reply, Revision};
+use crate::logic::kv::op::{Audit, Changes, Event, KvError, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Frozen, Journal};
 use crate::logic::watch::Notice;
 use crate::net::server::budget::Share;
@@ -30,6 +30,8 @@ use crate::net::server::budget::Share;
 pub(crate) enum WatchMessage {
     /// From the KV server: a poll that it has checked, and how long it may wait.
     Poll(Changes, Duration, Watcher),
+    /// From the KV server: a read of changes that a compaction has removed.
+    Audit(Box<Audit>, Caller),
     /// From the KV server: this replica no longer leads, or may be behind.
     Deposed,
     /// From the etcd port: have all subscribers continue at another watch server.
@@ -38,10 +40,10 @@ pub(crate) enum WatchMessage {
     Subscriber(u64, Subscribe),
     /// From the applier: its journal has changed. `written` counts the bytes that it has added to the store.
     Journal { journal: Journal, written: u64 },
-    /// From the applier: a copy of the store, taken before the next entry shortens its history. If `is_for_ports` is
-    /// set, the copy is sent even if this replica has no watchers, because watchers of another node's etcd port may
-    /// move here.
-    Compacting { store: Box<Frozen>, written: u64, is_for_ports: bool },
+    /// From the applier: a copy of the store, taken before the next entry shortens its history. If `is_for_others` is
+    /// set, the copy is sent even if this replica has no watchers: the follower of an archive may need it, and watchers
+    /// of another node's etcd port may move here.
+    Compacting { store: Box<Frozen>, written: u64, is_for_others: bool },
     /// From the applier: the outcomes of the first reads of a `FeedMessage::Read`, at least one.
     Read { generation: u64, outcomes: Vec<Outcome> },
 }

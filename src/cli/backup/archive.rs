@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use self::in_directory::InDirectory;
+use super::directory::{self, Found};
 use super::medium;
 use crate::cli::text::shell_word;
 use crate::cli::times;
@@ -139,6 +140,25 @@ pub(super) fn explain_with(
             "{archive} begins later; use {} or a later time. {list} shows all periods, and the other backups",
             advice(first_ms).unwrap_or(times::precise(first_ms))
         )),
+        ArchiveError::TooLate { last_ms } => {
+            let before = advice(last_ms).map(|it| format!("use {it} for the state of that time, or "));
+            // The details are optional.
+            let others = find(path).ok().and_then(|archive| archive.ok()).filter(|it| it.lines.len() > 1);
+            let lines = others.and_then(|archive| lines::table(&archive.lines).ok());
+            let found =
+                medium::open(path, &Arc::default()).and_then(|medium| directory::read(&*medium, path));
+            let is_later = |found: &Found| found.date.is_some_and(|date| date * 1000 > last_ms);
+            let backups = found.ok().filter(|found| found.iter().any(is_later));
+            let tables = lines.into_iter().chain(backups.map(|found| directory::table_of(&found, is_later)));
+            refused(format!(
+                "{archive} does not show what the cluster had at that time: no follower was at work after {}; {}\
+                 restore with --latest. {list} shows all periods{}",
+                times::precise(last_ms),
+                before.unwrap_or_default(),
+                tables.map(|table| format!("\n{table}")).collect::<String>()
+            ))
+        }
+        ArchiveError::Occupied { .. } => refused(error.to_string()),
         ArchiveError::InGap(Gap { from_ms, to_ms, cause }) => {
             let ends = [(from_ms, "before"), (to_ms, "after")].into_iter();
             let remedies = ends.filter_map(|(unix_ms, side)| {
@@ -163,8 +183,8 @@ pub(super) fn explain_with(
             let described = find(path).ok().and_then(|archive| lines::table(&archive.ok()?.lines).ok());
             refused(format!(
                 "{archive} has the data of several clusters, and the newest is not known to replace the others, as \
-                 after a cluster was founded again. Name one of these lines instead of {}:\n{}\n{list} shows their \
-                 periods",
+                 after a drill or a new founding. Name one of these lines instead of {}:\n{}\n{list} shows their \
+                 periods. To end this, move the lines that you do not need to another place",
                 path.display(),
                 described.unwrap_or_else(|| names.join("\n"))
             ))

@@ -70,7 +70,7 @@ impl Medium for Files {
         Ok(fs::metadata(file).ok().filter(|found| found.is_file()).map(|found| found.len()))
     }
 
-    fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
+    fn create(&self, file: &Path, _: bool) -> Result<(Target, Box<dyn Draft>), Failure> {
         let failed = |error| unwritable(file, &error);
         let draft = Unfinished::create(&follow_links(file)?).map_err(failed)?;
         let out = Target::File(BufWriter::new(draft.file.try_clone().map_err(failed)?));
@@ -129,7 +129,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("one.backup");
         fs::write(&file, "earlier").expect("written");
-        let (_, draft) = Files.create(&file).expect("created");
+        let (_, draft) = Files.create(&file, true).expect("created");
         let published = draft.publish(true, &|_| Err(BackupError::Damaged("checksum mismatch".to_owned())));
         assert!(matches!(published, Err(BackupError::Damaged(_))));
         assert_eq!(
@@ -146,10 +146,10 @@ mod tests {
             Err(BackupError::Io(_, error)) => error.kind() == io::ErrorKind::AlreadyExists,
             _ => false,
         };
-        let [first, second] = [(); 2].map(|()| Files.create(&file).expect("created").1);
+        let [first, second] = [(); 2].map(|()| Files.create(&file, true).expect("created").1);
         assert!(is_taken(first.publish(true, &|_| Ok(()))) && !file.exists());
         second.publish(false, &|_| Ok(())).expect("the name is free");
-        let (_, third) = Files.create(&file).expect("created");
+        let (_, third) = Files.create(&file, true).expect("created");
         assert!(is_taken(third.publish(false, &|_| Ok(()))));
     }
 }

@@ -195,7 +195,7 @@ impl Printer {
     }
 
     fn event(&self, event: Event) {
-        let is_warning = matches!(event, Event::Lost { .. } | Event::Failing { .. });
+        let is_warning = matches!(event, Event::Lost { .. } | Event::KeepsVersions | Event::Failing { .. });
         let (text, value) = describe(event);
         self.print(if is_warning { Level::WARN } else { Level::INFO }, &text, value);
     }
@@ -254,6 +254,12 @@ pub(in crate::cli) fn describe(event: Event) -> (String, Value) {
         Event::Pruned { first_ms } => (
             format!("pruned: the archive now begins at {}", times::precise(first_ms)),
             json!({"event": "pruned", "from": times::instant(first_ms)}),
+        ),
+        Event::KeepsVersions => (
+            "the bucket has versioning, so deleted files remain as noncurrent versions, with their keys, and slow down \
+             each listing; add a lifecycle rule that expires those versions and their delete markers"
+                .to_owned(),
+            json!({"event": "keeps_versions"}),
         ),
         Event::Failing { actor, error } => (
             format!("the {actor} is retrying: {error}"),

@@ -50,7 +50,13 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
     let mut text = Vec::from_iter(all().map(|finding| printable(&finding.text, Keep::Lines)));
     // If the cluster has been idle since its base, no other file refers to that base. Only this check notices its loss.
     let lacks_base = archive.lines.last().is_some_and(|line| line.index.bases().next().is_none());
+    let is_shared = archive.is_shared();
     text.push(match bad_files {
+        0 if is_shared => format!(
+            "{}: two clusters have written to the archive at the same time, so a restore needs the name of a line; \
+             move the line of the other cluster to a place of its own",
+            path.display()
+        ),
         0 if lacks_base => format!(
             "{}: the archive has no base; let `quorate backup --follow` run until it reports one",
             path.display()
@@ -65,12 +71,12 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
     });
     let values = |findings: &[Finding]| findings.iter().map(|it| it.value.clone()).collect::<Value>();
     let value = json!({
-        "good": bad_files == 0 && !lacks_base, "format": "directory", "backups": values(&backups),
+        "good": bad_files == 0 && !lacks_base && !is_shared, "format": "directory", "backups": values(&backups),
         "lines": values(&lines), "notes": [],
     });
     output::print(json, text.join("\n"), &value)?;
     Ok(match bad_files {
-        0 if lacks_base => exit::REFUSED,
+        0 if lacks_base || is_shared => exit::REFUSED,
         0 => exit::OK,
         _ => exit::DAMAGED,
     })

@@ -27,8 +27,8 @@ enum Relation {
     Earlier,
     /// The backup is from the same cluster, and was taken after the line's last change.
     Later,
-    /// The backup is from an earlier cluster, and is superseded: the line's cluster was created by a restore, or the
-    /// backup has no permanent keys.
+    /// The backup is from an earlier cluster, and is superseded: the line's cluster was restored in its place, or the
+    /// backup has no keys.
     Replaced,
     /// The backup is from another cluster, or from a cluster that was rolled back.
     Other,
@@ -127,10 +127,14 @@ pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choic
 pub(super) fn continues(line: &Line, backup: &Entry) -> Result<bool, ArchiveError> {
     let Some((_, last_ms)) = line.index.reach_ms() else { return Ok(false) };
     let about = line.about()?;
+    // Keeping a revocation is the safe side, so the name must do for a backup that records no more.
+    if backup.label.is_none() && backup.totals.identity.id().is_none() {
+        return Ok(about.origin.cluster == backup.totals.cluster && last_ms >= (backup.date + 1) * 1000);
+    }
     Ok(match relation(backup, line, &about) {
         // The date of a backup has whole seconds. A line that ends within that second may have earlier users.
         Relation::Earlier => last_ms >= (backup.date + 1) * 1000,
-        Relation::Replaced => about.is_restored && about.cluster == backup.totals.cluster,
+        Relation::Replaced => about.succeeds(&backup.origin()),
         Relation::Later | Relation::Other => false,
     })
 }
@@ -141,31 +145,20 @@ fn relation(backup: &Entry, line: &Line, about: &About) -> Relation {
     let first = runs.first().expect("the line has a base").from;
     let last = runs.iter().rfind(|run| !run.bases.is_empty()).expect("the line has a base").to;
     let date_ms = backup.date * 1000;
-    // If the line's description is missing (`shards` is 0), its cluster name is unknown, so any name matches.
-    let has_name = about.shards == 0 || about.cluster == backup.totals.cluster;
-    // A backup without a label has only the revision of its first shard.
-    let is_complete = backup.label.is_some() || about.shards == 1;
+    // A backup without a trailer has only the revision of its first shard.
+    let is_complete = backup.label.is_some() || backup.totals.revisions.len() == about.shards as usize;
     let sum = is_complete.then(|| backup.totals.revisions.iter().copied().map(u128::from).sum::<u128>());
-    let is_within = (first.unix_ms..=last.unix_ms).contains(&date_ms)
-        && sum.is_some_and(|sum| (first.sum..=last.sum).contains(&sum));
-    let has_nodes = match &backup.label {
-        Some(label) if !about.stores.is_empty() => {
-            // All nodes may have been replaced since the line began.
-            let is_known = about.stores.iter().any(|store| label.stores.contains(store));
-            label.recovery == about.recovery && (is_known || is_within)
-        }
-        _ => true,
-    };
     let is_set_back = match sum {
         Some(sum) if sum < last.sum => date_ms > last.unix_ms + CLOCK_SLACK_MS && !backup.is_behind(),
         Some(sum) if sum > last.sum => date_ms + CLOCK_SLACK_MS < last.unix_ms,
         _ => false,
     };
-    if has_name && has_nodes && !is_set_back {
+    if about.origin.is_same(&backup.origin()) && !is_set_back {
         // With equal revisions, leases and users may still differ.
         let is_later = (sum.unwrap_or(last.sum), date_ms) > (last.sum, last.unix_ms);
         return if is_later { Relation::Later } else { Relation::Earlier };
     }
-    let is_replaced = date_ms <= first.unix_ms && (about.is_restored || backup.totals.permanent_keys == 0);
+    let is_replaced =
+        date_ms <= first.unix_ms && (about.succeeds(&backup.origin()) || backup.totals.keys == 0);
     if is_replaced { Relation::Replaced } else { Relation::Other }
 }

@@ -29,8 +29,9 @@ pub(super) trait Medium: Sync {
     /// Checks a name that the user chose for a backup. Returns the size of the existing file of that name, if any.
     fn check_name(&self, file: &Path) -> Result<Option<u64>, Failure>;
 
-    /// Starts writing a file, which appears only when its draft is published.
-    fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure>;
+    /// Starts writing a file, which appears only when its draft is published. If the name `has_earlier` backup, that
+    /// stays until the new one is verified.
+    fn create(&self, file: &Path, has_earlier: bool) -> Result<(Target, Box<dyn Draft>), Failure>;
 
     /// Deletes a file. Returns whether the medium keeps it as an earlier version.
     fn delete(&self, file: &Path) -> io::Result<bool>;

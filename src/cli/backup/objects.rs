@@ -1,5 +1,5 @@
 //! Backups in a bucket. A bucket has no rename, but an upload appears only when it is complete. So a backup is verified
-//! after it has its final name.
+//! after it has its final name. One that replaces another is verified under a temporary name, and then copied.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::medium::{Draft, Medium, Verify, name_is_taken};
 use crate::maintenance::backup::{BackupError, Target};
+use crate::maintenance::publish::UNFINISHED;
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 
@@ -73,11 +74,17 @@ impl Medium for Objects {
         Ok(size)
     }
 
-    fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
-        let url = file.to_string_lossy().into_owned();
+    fn create(&self, file: &Path, has_earlier: bool) -> Result<(Target, Box<dyn Draft>), Failure> {
+        let name = file.to_string_lossy().into_owned();
+        let (url, earlier) =
+            if has_earlier { (format!("{name}.{UNFINISHED}"), Some(name)) } else { (name, None) };
         let upload = self.0.create(&url).map_err(|error| self.failure("write", file, &error.into()))?;
-        let draft =
-            Unfinished { bucket: self.0.clone(), url, upload: Rc::new(RefCell::new(Hashed::new(upload))) };
+        let draft = Unfinished {
+            bucket: self.0.clone(),
+            url,
+            earlier,
+            upload: Rc::new(RefCell::new(Hashed::new(upload))),
+        };
         Ok((Target::Stream(Box::new(draft.clone())), Box::new(draft)))
     }
 
@@ -103,17 +110,21 @@ impl Medium for Objects {
 struct Hashed<T> {
     stream: T,
     hash: Xxh3,
+    bytes: u64,
 }
 
 impl<T> Hashed<T> {
     fn new(stream: T) -> Self {
-        Self { stream, hash: Xxh3::new() }
+        Self { stream, hash: Xxh3::new(), bytes: 0 }
     }
 }
 
 impl<T: Read> Read for Hashed<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.read(buffer).inspect(|length| self.hash.update(&buffer[..*length]))
+        let length = self.stream.read(buffer)?;
+        self.hash.update(&buffer[..length]);
+        self.bytes += length as u64;
+        Ok(length)
     }
 }
 
@@ -121,12 +132,14 @@ impl<T: Read> Read for Hashed<T> {
 struct Unfinished {
     bucket: Bucket<'static>,
     url: String,
+    /// The URL of the backup to replace.
+    earlier: Option<String>,
     upload: Rc<RefCell<Hashed<Upload<'static>>>>,
 }
 
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Hashed { stream, hash } = &mut *self.upload.borrow_mut();
+        let Hashed { stream, hash, .. } = &mut *self.upload.borrow_mut();
         stream.write(bytes).inspect(|length| hash.update(&bytes[..*length]))
     }
 
@@ -137,7 +150,7 @@ impl Write for Unfinished {
 
 impl Draft for Unfinished {
     fn publish(self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError> {
-        let Hashed { stream: upload, hash: written } = &mut *self.upload.borrow_mut();
+        let Hashed { stream: upload, hash: written, .. } = &mut *self.upload.borrow_mut();
         let completed = if replaces { upload.complete() } else { upload.complete_new() };
         completed.map_err(|error| BackupError::Io("write", error.into()))?;
         let unreadable = |error| BackupError::Io("verify", error);
@@ -151,6 +164,16 @@ impl Draft for Unfinished {
         verified?;
         io::copy(&mut stored, &mut io::sink()).map_err(unreadable)?;
         // Not every store refuses to overwrite an object, so the verified backup may be another command's upload.
-        if stored.hash.digest128() == written.digest128() { Ok(()) } else { Err(name_is_taken()) }
+        if stored.hash.digest128() != written.digest128() {
+            return Err(name_is_taken());
+        }
+        let Some(earlier) = &self.earlier else { return Ok(()) };
+        let copied = self.bucket.copy(&self.url, earlier, stored.bytes);
+        if !copied.map_err(|error| BackupError::Io("write", error.into()))? {
+            return Err(name_is_taken());
+        }
+        // The next backup replaces a leftover.
+        let _ = self.bucket.delete(&self.url);
+        Ok(())
     }
 }

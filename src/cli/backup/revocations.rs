@@ -41,10 +41,10 @@ pub(super) fn later_users(source: &Source) -> Result<Vec<Roster>, Failure> {
     for line in lines.iter_mut().skip(first.unwrap_or(usize::MAX)) {
         let about = line.about().map_err(explain)?;
         // A cluster that was founded again has other users.
-        if cluster.as_ref().is_some_and(|name| !about.is_restored || *name != about.cluster) {
-            break;
+        if cluster.as_ref().is_some_and(|first| !about.succeeds(first)) {
+            continue;
         }
-        cluster = Some(about.cluster);
+        cluster.get_or_insert(about.origin);
         later.extend(line.last_users().map_err(explain)?);
         print_warnings(&Vec::from_iter(
             line.damage()

@@ -18,9 +18,10 @@ use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
 use crate::cli::text::counted;
 use crate::client::Client;
-use crate::maintenance::backup::series::{self, Entry, Label, Totals};
+use crate::maintenance::backup::series::{self, Entry, Label, Taking, Totals};
 use crate::maintenance::backup::{self, BackupError, MAX_ATTEMPTS, Target, record, trailer};
 use crate::maintenance::load::Summary;
+use crate::maintenance::origin::Origin;
 use crate::mapreduce::task::Control;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
@@ -204,7 +205,9 @@ impl Run<'_> {
 
     async fn save(&self, client: &Client) -> Result<Option<Saved>, Failure> {
         for attempt in 1.. {
-            let (mut out, draft) = self.medium.create(self.file)?;
+            let (mut out, draft) = self
+                .medium
+                .create(self.file, matches!(self.place, BackupLocation::Named { earlier: Some(_) }))?;
             let progress = Progress::bar("saving", 0);
             let has_keys = Cell::new(false);
             let report = |keys: u64, all: u64| {
@@ -253,30 +256,27 @@ impl Run<'_> {
         out: &mut Target,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Saved, BackupError> {
-        let BackupLocation::Dated { others: Some(others), has_unreadable } = self.place else {
-            let (summary, totals) = backup::save_with_totals(client, out, Some(self.date), progress).await?;
-            return Ok(Saved { summary, totals, label: None });
-        };
-        let identity = record::identity(client).await?;
-        let (summary, totals) = backup::save_with_totals(client, out, Some(self.date), progress).await?;
+        let origin = Origin::of(client, &client.await_cluster().await?).await?;
+        let (summary, totals) =
+            backup::save_with_totals(client, out, Some(self.date), &origin, progress).await?;
         let date = self.date.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let label = series::label(others, has_unreadable, &identity, &totals, date);
-        trailer::append(out, &totals, &label)?;
-        Ok(Saved { summary, totals, label: Some(label) })
-    }
-
-    /// Whether an earlier backup may be gone: an upload overwrites the existing object before it can be verified.
-    fn may_have_replaced(&self) -> bool {
-        matches!(self.place, BackupLocation::Named { .. }) && medium::is_url(self.file)
+        let label = match self.place {
+            BackupLocation::Dated { others: Some(others), has_unreadable } => {
+                let taking = Taking { origin, is_stale: client.reads_stale(), has_unreadable };
+                Some(series::label(others, &taking, &totals, date))
+            }
+            BackupLocation::Dated { others: None, .. } | BackupLocation::Named { .. } => None,
+        };
+        trailer::append(out, &totals, label.as_ref())?;
+        Ok(Saved { summary, totals, label })
     }
 
     fn failure(&self, error: BackupError) -> Failure {
         match error {
             BackupError::Io(action, error) => self.medium.failure(action, self.file, &error),
             BackupError::Damaged(why) => Failure::damaged(format!(
-                "{} is damaged when it is read back: {why}; check its storage{}",
+                "{} is damaged when it is read back: {why}; check its storage. No earlier backup was deleted",
                 self.file.display(),
-                if self.may_have_replaced() { "" } else { ". No earlier backup was deleted" }
             )),
             error => error.into(),
         }

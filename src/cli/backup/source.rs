@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
@@ -17,7 +18,7 @@ use crate::cli::text::{counted, size_text};
 use crate::cli::times;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Range;
-use crate::maintenance::archive::{ArchiveError, Line, Rebuilt, Target, rebuild};
+use crate::maintenance::archive::{ArchiveError, LATENESS, Line, Rebuilt, Target, rebuild};
 use crate::maintenance::backup::falls::is_fall;
 use crate::node::exit::{self, Failure};
 
@@ -95,7 +96,7 @@ impl Source {
         let unix_ms = times::parse(text)?.first_ms;
         times::explain_local("--at", text);
         let target = Target::At(unix_ms);
-        let (line, choice) = line_for(path, &target, "--at")?;
+        let (mut line, choice) = line_for(path, &target, "--at")?;
         let last_ms = line.index.reach_ms().map_or(0, |(_, last_ms)| last_ms);
         // If the user means yesterday but omits the date, the time may be in the future. Restoring the latest state
         // would then include the very mistake that the user wants to avoid.
@@ -105,6 +106,7 @@ impl Source {
                 times::text(unix_ms)
             )));
         }
+        await_time(&mut line, unix_ms).map_err(|error| archive::explain(error, path))?;
         Source::of_line(path, line, &target, range, choice)
     }
 
@@ -143,7 +145,7 @@ impl Source {
             rebuild(&mut line, target, range, &report).map_err(|error| explain(error, path, &line))?;
         drop(progress);
         let has_all_keys = range.start.is_empty() && range.end.is_empty();
-        choice.warnings.splice(0..0, warnings(&line, target, &state, has_all_keys));
+        choice.warnings.splice(0..0, warnings(&line, &state, has_all_keys));
         let option = match target {
             Target::Latest => ["--at".to_owned(), times::instant(state.unix_ms)],
             Target::At(unix_ms) => ["--at".to_owned(), times::instant(*unix_ms.min(&state.unix_ms))],
@@ -227,6 +229,21 @@ fn line_for(path: &Path, target: &Target, option: &str) -> Result<(Line, Latest)
     Ok((line, choice))
 }
 
+/// Gives a follower that seems to be at work the time to show what the cluster had a moment ago.
+fn await_time(line: &mut Line, unix_ms: u64) -> Result<(), ArchiveError> {
+    let interval = line.store.idle_interval();
+    let patience = interval + LATENESS;
+    let began = Instant::now();
+    let _waiting = Progress::waiting("waiting for the follower".to_owned());
+    while let Some(end_ms) = line.index.runs.last().map(|run| run.to.unix_ms).filter(|it| *it < unix_ms)
+        && Duration::from_millis(times::now_ms().saturating_sub(end_ms)).max(began.elapsed()) < patience
+    {
+        std::thread::sleep(interval / 10);
+        line.list()?;
+    }
+    Ok(())
+}
+
 fn explain(error: ArchiveError, path: &Path, line: &Line) -> Failure {
     let periods = line.index.periods();
     archive::explain_with(error, path, &|unix_ms| {
@@ -236,21 +253,15 @@ fn explain(error: ArchiveError, path: &Path, line: &Line) -> Failure {
 }
 
 /// Returns the reasons for which the user may want another state.
-fn warnings(line: &Line, target: &Target, state: &Rebuilt, has_all_keys: bool) -> Vec<String> {
+fn warnings(line: &Line, state: &Rebuilt, has_all_keys: bool) -> Vec<String> {
     let place = word(Path::new(&line.place()));
     let time = times::precise(state.unix_ms);
     let mut warnings = Vec::new();
     if state.is_short {
-        warnings.push(match target {
-            Target::At(_) => format!(
-                "the archive ends at {time}, before the time of --at. That is normal if the cluster changed nothing \
-                 in between; if no follower was at work, those changes are missing"
-            ),
-            Target::Latest | Target::Before(_) => format!(
-                "the changes after {time} cannot be restored, because no base was completed after a gap; `quorate \
-                 backup {place} --list` shows it"
-            ),
-        });
+        warnings.push(format!(
+            "the changes after {time} cannot be restored, because no base was completed after a gap; `quorate backup \
+             {place} --list` shows it"
+        ));
     }
     warnings.extend(state.avoided.iter().map(|damage| {
         format!("{damage}; this state does not need it, and `quorate check {place}` shows which times do")

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::Serialize;
 
-use super::format::{Block, Change, Point};
+use super::format::{Block, Change, Point, common_prefix};
 use super::index::{ChangesFile, Run};
 use super::line::Line;
 use super::names::{Name, Position};
@@ -62,6 +63,8 @@ pub(crate) enum Found {
 pub(crate) struct Walk {
     /// The reference time for the remaining TTLs of the changes.
     pub now_ms: u64,
+    /// A prefix of all wanted keys.
+    prefix: Bytes,
     /// Files that end at or before this position have been read.
     cursor: Position,
     /// The sum of the shards' revisions at which the range ends.
@@ -164,6 +167,7 @@ impl Walk {
         })?;
         Ok(Walk {
             now_ms,
+            prefix: Bytes::new(),
             cursor,
             end,
             limits: Vec::new(),
@@ -172,6 +176,11 @@ impl Walk {
             reached: Vec::new(),
             reached_ms: None,
         })
+    }
+
+    /// Lets the walk skip changes of keys outside of this range more quickly.
+    pub(crate) fn within(self, start: &Bytes, end: &[u8]) -> Walk {
+        Walk { prefix: common_prefix(start, end), ..self }
     }
 
     /// Makes the walk go on to the end of the line.
@@ -236,7 +245,7 @@ impl Walk {
                 }
                 // Buffer the changes, so that none is yielded before the whole point has been verified.
                 let mut changes = Vec::new();
-                while let Some(block) = points.block()? {
+                while let Some(block) = points.block_for(&self.prefix)? {
                     let Block::Changes(shard, all) = block else { continue };
                     let at = shard.0 as usize - 1;
                     let new = self.reached[at] + 1..=self.limits.get(at).copied().unwrap_or(Revision::MAX);

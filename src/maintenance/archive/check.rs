@@ -43,7 +43,7 @@ pub(crate) fn check(line: &mut Line, progress: &dyn Fn(u64, u64)) -> Result<Chec
                         checked.changes += changes;
                     })
                 }
-                Name::Start(_) | Name::Lost(_) | Name::Late(_) => Ok(()),
+                Name::Start(_) | Name::Lost(_) | Name::Late(_) | Name::Idle(_) => Ok(()),
             };
             match result {
                 Err(ArchiveError::Damaged(damage)) => drop(line.set_aside(&damage)),

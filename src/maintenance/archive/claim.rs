@@ -36,9 +36,6 @@ pub(crate) struct ArchiveClaim {
     /// The time up to which all changes can be restored, in milliseconds since 1970. It also advances while the cluster
     /// is idle.
     pub saved_unix_ms: Option<u64>,
-    /// The position of the last point up to `saved_unix_ms`. That time says nothing about a copy of the archive that
-    /// ends at another point.
-    pub saved_point: String,
     /// The time between two files of changes.
     pub interval_ms: u64,
     /// The *pruning clock*: the total time for which followers have been active. Retention is measured with it, so that

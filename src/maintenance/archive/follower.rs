@@ -1,6 +1,6 @@
 //! The follower: a client that writes an archive. It consists of three supervised actors.
 //!
-//! * The `reader` holds the claim, and takes a point each second. Begin reading there.
+//! * The `reader` holds the claim, and takes a point each second. Begin reading there. `opening` finds its line.
 //! * The `writer` uploads the points. They are queued in the `outbox`, so none is lost while the store is unavailable.
 //! * The `keeper` takes bases, and merges and deletes files.
 //!
@@ -9,6 +9,7 @@
 mod collector;
 mod keeper;
 mod leases;
+mod opening;
 mod outbox;
 mod reader;
 mod writer;
@@ -27,6 +28,7 @@ use self::outbox::Outbox;
 use super::ArchiveError;
 use super::claim::Claimant;
 use super::format::ShardPoint;
+use super::line::About;
 use super::names::{Name, Position};
 use super::store::Store;
 use crate::client::Client;
@@ -63,6 +65,8 @@ pub(crate) enum Event {
     Lost { from_ms: u64, to_ms: u64 },
     /// The line now begins at this time.
     Pruned { first_ms: u64 },
+    /// The store keeps deleted files as earlier versions.
+    KeepsVersions,
     /// An actor has failed, and is retrying.
     Failing { actor: &'static str, error: String },
     /// An actor that was failing works again.
@@ -102,8 +106,10 @@ struct State {
     uploading_since: Option<Instant>,
     /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
-    /// The last point that is uploaded.
-    uploaded_point: Position,
+    /// A marker of idle time that awaits its upload, with its line. Its point is uploaded.
+    idle: Option<(String, Name)>,
+    /// The weight of the further changes with which a base is due, unless the keeper is about to look.
+    weight_until_base: Option<u64>,
     /// Whether the latest points have a base from which they can be restored.
     has_base: bool,
     /// Whether the keeper should start a round at once.
@@ -114,8 +120,9 @@ struct State {
     new_base: Option<(String, Name)>,
     /// When the failure of each actor was reported.
     failures: BTreeMap<&'static str, Instant>,
-    /// The contents of the archive's ID file and the line's description, by path. The keeper rewrites missing ones.
-    descriptions: BTreeMap<String, Vec<u8>>,
+    /// The content of the archive's ID file, and the last line with its description. The keeper renews both files.
+    archive_id: Vec<u8>,
+    about: (String, About),
     /// Whether the reader is taking points. If so, the cluster may have changes that the reader has not seen yet.
     is_following: bool,
     is_stopping: bool,
@@ -136,6 +143,11 @@ impl State {
 }
 
 impl Shared {
+    /// Returns the time between two markers of idle time.
+    fn idle_interval(&self) -> Duration {
+        self.settings.interval.max(self.store.idle_interval())
+    }
+
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let result = change(&mut self.state.lock());
         self.changed.notify_waiters();

@@ -1,8 +1,10 @@
 //! The format of a file of changes: a header line, and then a sequence of points, each followed by its blocks. Files
 //! can therefore be merged by concatenating their points.
 
+use std::borrow::Cow;
 use std::io::{self, Read};
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,9 @@ const PLAIN: u8 = 0;
 const ZSTD: u8 = 1;
 /// A shorter body gains too little from compression.
 const COMPRESSED_BYTES: usize = 512;
+
+/// How the encoding of [`Block::Changes`] begins.
+const OF_CHANGES: &[u8] = b"\x81\xa7Changes";
 
 /// A consistent cut of all shards. The blocks that follow it contain everything that changed since the previous point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,19 +127,30 @@ fn pack(encoded: Result<Vec<u8>, rmp_serde::encode::Error>) -> Vec<u8> {
     frame(&[&[ZSTD], &compressed[..]].concat())
 }
 
-fn unpack<T: DeserializeOwned>(body: &[u8]) -> Result<T, BackupError> {
-    let mut expanded = Vec::new();
-    let encoded = match body.split_first() {
-        Some((&PLAIN, encoded)) => encoded,
+fn expand(body: &[u8]) -> Result<Cow<'_, [u8]>, BackupError> {
+    match body.split_first() {
+        Some((&PLAIN, encoded)) => Ok(encoded.into()),
         Some((&ZSTD, compressed)) => {
+            let mut expanded = Vec::new();
             let read = zstd::Decoder::with_buffer(compressed)
                 .and_then(|decoder| decoder.take(MAX_PART.into()).read_to_end(&mut expanded));
-            read.map_err(|error| BackupError::Damaged(error.to_string()))?;
-            &expanded
+            read.map(|_| expanded.into()).map_err(|error| BackupError::Damaged(error.to_string()))
         }
-        _ => return Err(BackupError::Damaged("a block has an unknown encoding".to_owned())),
-    };
+        _ => Err(damaged("a block has an unknown encoding")),
+    }
+}
+
+fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, BackupError> {
     messagepack::from_slice(encoded).map_err(|error| BackupError::Damaged(error.to_string()))
+}
+
+fn unpack<T: DeserializeOwned>(body: &[u8]) -> Result<T, BackupError> {
+    decode(&expand(body)?)
+}
+
+/// Returns the prefix that all keys from `start` to `end` have. An empty `end` is no limit.
+pub(crate) fn common_prefix(start: &Bytes, end: &[u8]) -> Bytes {
+    start.slice(..start.iter().zip(end).take_while(|(one, other)| one == other).count())
 }
 
 /// Reads a file of changes, and checks it against its name. [`BackupError::Refused`] stands for a newer format.
@@ -184,10 +200,16 @@ impl<R: Read> Decoder<R> {
         Ok(Some(point))
     }
 
-    /// Returns the next block of the last point.
-    pub(super) fn block(&mut self) -> Result<Option<Block>, BackupError> {
-        let Some(body) = self.next_body()? else { return Ok(None) };
-        let block = unpack(&body)?;
+    /// Returns the next block of the last point, except for changes among which no key can have this prefix.
+    pub(super) fn block(&mut self, prefix: &[u8]) -> Result<Option<Block>, BackupError> {
+        let block = loop {
+            let Some(body) = self.next_body()? else { return Ok(None) };
+            let encoded = expand(&body)?;
+            // Keys are encoded as they are, and a search is far quicker than decoding.
+            if !encoded.starts_with(OF_CHANGES) || memchr::memmem::find(&encoded, prefix).is_some() {
+                break decode(&encoded)?;
+            }
+        };
         if let (Block::Changes(shard, changes), Some(point)) = (&block, &self.last) {
             let shard = (shard.0 as usize).checked_sub(1).and_then(|index| point.shards.get(index));
             let fits = |change: &Change| {
@@ -225,7 +247,7 @@ mod tests {
         let mut decoder = Decoder::new(bytes, span)?;
         let mut blocks = 0;
         while decoder.point()?.is_some() {
-            while decoder.block()?.is_some() {
+            while decoder.block(&[])?.is_some() {
                 blocks += 1;
             }
         }
@@ -236,6 +258,30 @@ mod tests {
     fn each_point_and_block_is_read_as_it_was_written() {
         check_round_trips(500, |point: &Point| unpack(&point.encode()[PART_HEADER_BYTES..]));
         check_round_trips(5000, |block: &Block| unpack(&block.encode()[PART_HEADER_BYTES..]));
+    }
+
+    #[test]
+    fn only_changes_without_the_prefix_are_skipped() {
+        let shards = vec![ShardPoint { after: 1, revision: 2, label_ms: 0 }];
+        let mut file =
+            [FORMAT, &Point { unix_ms: 1, shards, blocks: 3, ..Point::default() }.encode()].concat();
+        for key in ["app/a", "web/a"] {
+            let value = vec![7; 2 * COMPRESSED_BYTES].into();
+            let record = Record { key: key.into(), value, modified: 2, ..Record::default() };
+            let change = Change { event: Event { record, previous: None }, label: None };
+            file.extend(Block::Changes(ShardId(1), vec![change]).encode());
+        }
+        file.extend(Block::AllLeasesEnded.encode());
+        for (start, end, expected) in
+            [("", "", 3), ("web/", "web0", 2), ("app/a", "app/a\0", 2), ("db", "db\0", 1)]
+        {
+            let span = Span { from: Position::new([1], 0), to: Position::new([2], 1) };
+            let mut decoder = Decoder::new(&file[..], span).expect("it begins well");
+            decoder.point().expect("it is whole");
+            let prefix = common_prefix(&start.into(), end.as_bytes());
+            let blocks = std::iter::from_fn(|| decoder.block(&prefix).expect("it is whole"));
+            assert_eq!(blocks.count(), expected, "{start}");
+        }
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl Index {
                 Name::Changes(span) => files.push(ChangesFile { span, bytes }),
                 Name::Start(at) => index.start = Some(at),
                 Name::Lost(span) => lost.push(span),
-                Name::Late(_) => {}
+                Name::Late(_) | Name::Idle(_) => {}
             }
         }
         files.sort_by_key(|file| (file.span.from, Reverse(file.span.to)));
@@ -100,7 +100,21 @@ impl Index {
         let start = index.start.unwrap_or_default();
         bases.into_iter().filter(|base| base.at >= start).for_each(|base| index.add_base(base));
         index.explain_breaks(&lost);
+        for (name, _) in &names {
+            if let Name::Idle(span) = name {
+                index.add_idle_time(*span);
+            }
+        }
         Index { names, ..index }
+    }
+
+    /// Extends the last run, if the marker follows its last point. Otherwise a file with changes may be missing.
+    fn add_idle_time(&mut self, Span { from, to }: Span) {
+        if self.tip.is_none_or(|tip| tip.span.to == from)
+            && let Some(run) = self.runs.last_mut().filter(|run| run.to.sum == to.sum)
+        {
+            run.to = run.to.max(to);
+        }
     }
 
     /// Adds a file to the runs. Files must be added in order of their start, the longest first among equals.

@@ -12,6 +12,7 @@ use super::names::Name;
 use super::store::Store;
 use super::{ArchiveError, Damage};
 use crate::maintenance::backup::{self, BackupError};
+use crate::maintenance::origin::Origin;
 
 /// The file that has the [`About`] of a line.
 pub(super) const ABOUT: &str = "about.json";
@@ -20,16 +21,21 @@ pub(super) const ABOUT: &str = "about.json";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct About {
-    /// The name of the cluster.
-    pub cluster: String,
+    #[serde(flatten)]
+    pub origin: Origin,
+    /// 0 if the description is missing.
     pub shards: u32,
     /// Whether the cluster was restored, imported or recovered, so that an operator has chosen its data.
     pub is_restored: bool,
-    /// The IDs of the members' data directories when the line began. The labels of ordinary backups also contain
-    /// `stores` and `recovery`, so these show whether a backup comes from the same cluster.
-    pub stores: Vec<u64>,
-    /// The cluster's last recovery.
-    pub recovery: u64,
+    /// See [`ArchiveClaim::origin`](super::claim::ArchiveClaim::origin).
+    pub loads: String,
+}
+
+impl About {
+    /// Whether an operator has put the cluster of this line in the place of an earlier one.
+    pub(crate) fn succeeds(&self, earlier: &Origin) -> bool {
+        self.is_restored && self.origin.cluster == earlier.cluster && self.origin.may_descend_from(earlier)
+    }
 }
 
 #[derive(Clone)]
@@ -195,6 +201,11 @@ impl Points<'_> {
 
     /// Returns the next block of the current point.
     pub(crate) fn block(&mut self) -> Result<Option<Block>, ArchiveError> {
-        self.decoder.block().map_err(|error| self.line.unreadable(self.file.name(), error))
+        self.block_for(&[])
+    }
+
+    /// Like [`block`](Self::block), but skips blocks of changes in which no key has this prefix.
+    pub(crate) fn block_for(&mut self, prefix: &[u8]) -> Result<Option<Block>, ArchiveError> {
+        self.decoder.block(prefix).map_err(|error| self.line.unreadable(self.file.name(), error))
     }
 }

@@ -54,6 +54,8 @@ pub(crate) enum Name {
     Lost(Span),
     /// An empty marker file: the line contains these changes, but no consistent cut between them.
     Late(Span),
+    /// An empty marker file: a follower has seen that nothing changed between a point and a later time.
+    Idle(Span),
 }
 
 impl Name {
@@ -69,6 +71,7 @@ impl Name {
             "start" => Name::Start(first),
             "lost" => Name::Lost(span()?),
             "late" => Name::Late(span()?),
+            "idle" => Name::Idle(span().filter(|span| span.from.sum == span.to.sum)?),
             _ => return None,
         };
         (name.to_string() == text).then_some(name)
@@ -78,7 +81,7 @@ impl Name {
     pub(crate) fn end(self) -> Position {
         match self {
             Name::Base { at, .. } | Name::Start(at) => at,
-            Name::Changes(span) | Name::Lost(span) | Name::Late(span) => span.to,
+            Name::Changes(span) | Name::Lost(span) | Name::Late(span) | Name::Idle(span) => span.to,
         }
     }
 }
@@ -91,6 +94,7 @@ impl fmt::Display for Name {
             Name::Start(at) => write!(f, "{at}.start"),
             Name::Lost(Span { from, to }) => write!(f, "{from}_{to}.lost"),
             Name::Late(Span { from, to }) => write!(f, "{from}_{to}.late"),
+            Name::Idle(Span { from, to }) => write!(f, "{from}_{to}.idle"),
         }
     }
 }
@@ -105,7 +109,10 @@ mod tests {
             Span { from: Position::new([1, 2], 1_798_761_601_000), to: Position::new([u64::MAX; 2], 7) };
         let base = Name::Base { at: span.from, followed_s: 9 };
         assert_eq!(base.to_string(), "1798761601000-3_9.backup");
-        for name in [base, Name::Changes(span), Name::Start(span.to), Name::Lost(span), Name::Late(span)] {
+        let idle = Name::Idle(Span { from: span.from, to: Position { unix_ms: u64::MAX, ..span.from } });
+        for name in
+            [base, idle, Name::Changes(span), Name::Start(span.to), Name::Lost(span), Name::Late(span)]
+        {
             assert_eq!(Name::parse(&name.to_string()), Some(name));
             assert_eq!(Name::parse(&format!("{name}.part")), None);
             assert_eq!(Name::parse(&format!("+{name}")), None);

@@ -12,17 +12,18 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::format::{Block, Point};
+use super::format::{Block, Point, common_prefix};
 use super::line::Line;
 use super::target::{self, Cut, Target};
 use super::{ArchiveError, Damage};
 use crate::logic::access::Roster;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, Range, Record, Revision};
-use crate::maintenance::backup::{BackupError, Reader, misplaced_part};
+use crate::maintenance::backup::series::Totals;
+use crate::maintenance::backup::{BackupError, Reader, misplaced_part, trailer};
 use crate::maintenance::load::temporary_file;
 use crate::maintenance::spool::{Items, Spool};
-use crate::messages::backup::{PART_BYTES, Part, date_of, head, id_of, stand_in};
+use crate::messages::backup::{PART_BYTES, Part, head, id_of, stand_in};
 
 /// The changes are sorted in memory in batches of this size.
 const BATCH_BYTES: usize = 16 << 20;
@@ -40,7 +41,7 @@ pub(crate) struct Rebuilt {
     /// The number of keys in the backup, and in its base.
     pub keys: u64,
     pub base_keys: u64,
-    /// Whether the line ends before the requested time, or has later changes that lack a base.
+    /// Whether the line has later changes that lack a base.
     pub is_short: bool,
     /// The damaged files that were bypassed by reading other files with the same data.
     pub avoided: Vec<Damage>,
@@ -66,13 +67,14 @@ pub(crate) fn rebuild(
         let cut = target::find(line, target)?;
         let all = cut.base.bytes + cut.files.iter().map(|file| file.bytes).sum::<u64>();
         let mut overlay = Overlay::new(&cut, range);
+        let prefix = common_prefix(&range.start, &range.end);
         let mut done = 0;
         for file in &cut.files {
             progress(done, all);
             let mut points = line.read(*file)?;
             while let Some(point) = points.next()?.filter(|point| overlay.needs(point)) {
                 overlay.begin(&point);
-                while let Some(block) = points.block()? {
+                while let Some(block) = points.block_for(&prefix)? {
                     overlay.add(&point, block).map_err(ArchiveError::Temporary)?;
                 }
                 // What follows may be damaged, or belong to another follower's file.
@@ -86,19 +88,6 @@ pub(crate) fn rebuild(
     })?;
     rebuilt.avoided = line.damage().cloned().collect();
     Ok(rebuilt)
-}
-
-/// Returns the tag byte that is embedded in the ID of every backup rebuilt from `line`. A restored cluster keeps the
-/// ID.
-fn tag_of(line: &Line) -> u64 {
-    xxh3_64(line.name.as_bytes()) & 0xff
-}
-
-/// Whether the backup `id` may have been rebuilt from `line`: it carries the line's tag, and is not older than the
-/// line.
-pub(crate) fn is_rebuilt_from(id: u64, line: &Line) -> bool {
-    let began_s = line.name.split('-').nth(1).and_then(|seconds| seconds.parse::<u64>().ok());
-    id >> 8 & 0xff == tag_of(line) && date_of(id).zip(began_s).is_some_and(|(it_ms, s)| it_ms / 1000 >= s)
 }
 
 fn contains(range: &Range, key: &Bytes) -> bool {
@@ -353,7 +342,7 @@ fn merge(line: &Line, mut overlay: Overlay<'_>, progress: &dyn Fn(u64)) -> Resul
     // An interrupted restore of the same state is recognized by this ID.
     let id = id_of(
         UNIX_EPOCH + Duration::from_millis(unix_ms),
-        tag_of(line) << 8 | xxh3_64(cut.position.to_string().as_bytes()) & 0xff,
+        xxh3_64(format!("{}/{}", line.name, cut.position).as_bytes()),
     );
     let begin = Part::Begin { id, cluster: base.cluster.clone() };
     let mut out = BufWriter::new(temporary_file(&std::env::temp_dir(), "archive").map_err(temporary)?);
@@ -401,6 +390,10 @@ fn merge(line: &Line, mut overlay: Overlay<'_>, progress: &dyn Fn(u64)) -> Resul
     }
     let Output { mut out, keys, .. } = output;
     out.write_all(&Part::End { keys }.encode()).map_err(temporary)?;
+    // A restored cluster records this. A restore must not fail for lack of it.
+    let identity = line.about().unwrap_or_default().origin.identity;
+    let totals = Totals { identity, archived: Some((line.name.clone(), unix_ms)), ..Totals::default() };
+    out.write_all(&trailer::encode(&totals, None)).map_err(temporary)?;
     let file = out.into_inner().map_err(|error| temporary(error.into_error()))?;
     Ok(Rebuilt {
         file,

@@ -34,6 +34,16 @@ pub(crate) trait Store: Send + Sync {
     /// Returns the path or the URL of a file, for messages.
     fn locate(&self, file: &str) -> String;
 
+    /// Whether each request costs money.
+    fn is_metered(&self) -> bool {
+        false
+    }
+
+    /// Whether a deleted file has remained as an earlier version.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
+
     /// Returns how long the next piece of work takes in virtual time, if the store is simulated.
     fn simulated_delay(&self) -> Option<Duration> {
         None
@@ -41,6 +51,11 @@ pub(crate) trait Store: Send + Sync {
 }
 
 impl dyn Store {
+    /// Returns the shortest time between two markers of idle time.
+    pub(crate) fn idle_interval(&self) -> Duration {
+        Duration::from_secs(if self.is_metered() { 10 } else { 1 })
+    }
+
     /// Returns a function that converts the error of an action such as `"read"`.
     pub(super) fn failure<'a>(
         &'a self,
@@ -57,7 +72,7 @@ impl dyn Store {
     /// Returns the first kilobytes of a file, if it exists.
     pub(super) fn read_short(&self, file: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
         let mut content = Vec::new();
-        match self.read(file).and_then(|from| from.take(4096).read_to_end(&mut content)) {
+        match self.read(file).and_then(|from| from.take(64 << 10).read_to_end(&mut content)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             read => read.map(|_| Some(content)).map_err(self.failure("read", file)),
         }

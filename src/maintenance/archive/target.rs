@@ -30,7 +30,7 @@ pub(super) struct Cut {
     pub position: Position,
     /// The revision of each shard, unless the cut is the end of its files.
     pub revisions: Option<Vec<Revision>>,
-    /// Whether the line has changes after the cut that cannot be restored, or ends before the requested time.
+    /// Whether the line has changes after the cut that cannot be restored.
     pub is_short: bool,
 }
 
@@ -87,12 +87,12 @@ fn at(line: &Line, unix_ms: u64) -> Result<Cut, ArchiveError> {
         return Err(no_such_time(line, unix_ms));
     };
     let Some(file) = file else {
-        let position = Position { unix_ms: unix_ms.min(run.to.unix_ms), ..run.to };
-        let is_short = unix_ms > run.to.unix_ms;
-        if is_short {
-            check_end(line, Position { unix_ms, ..run.to })?;
+        let position = Position { unix_ms, ..run.to };
+        if unix_ms > run.to.unix_ms {
+            check_end(line, position)?;
+            return Err(ArchiveError::TooLate { last_ms: run.to.unix_ms });
         }
-        return cut_of(line, run, position, None).map(|cut| Cut { is_short, ..cut });
+        return cut_of(line, run, position, None);
     };
     if unix_ms == file.span.from.unix_ms && run.files.iter().any(|other| other.span.to == file.span.from) {
         return cut_of(line, run, file.span.from, None);

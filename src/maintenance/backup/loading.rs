@@ -144,7 +144,7 @@ async fn restore(
 
 /// Returns the warnings of a restore that a reshard has no need for, because it can ask the old cluster.
 fn advice(placer: &Placer<'_>) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(placer.reader.expiry_warning());
     if placer.keys > 0 && placer.layout.saved_sharding.is_single() {
         let empty =
             placer.plan.ports.difference(&placer.layout.effects.filled_ports).filter(|it| !it.is_empty());
@@ -213,7 +213,15 @@ impl<'a> Loaded<'a> {
     pub(super) async fn open(mut self, client: &Client, after: Revision) -> Result<Summary, BackupError> {
         let loaders = self.fillings.into_values().map(|filling| filling.loader).collect();
         let has_logins = self.placer.reader.roster.accounts.is_enabled;
-        load::open(client, loaders, after, has_logins, &mut self.summary.warnings).await?;
+        load::open(
+            client,
+            loaders,
+            after,
+            self.placer.reader.source(),
+            has_logins,
+            &mut self.summary.warnings,
+        )
+        .await?;
         Ok(self.summary)
     }
 }

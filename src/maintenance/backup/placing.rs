@@ -24,6 +24,8 @@ pub(crate) struct Options {
     pub seen_revision: Option<Revision>,
     /// The users that the cluster had after the backup, the oldest first. What they lack stays revoked.
     pub later_users: Vec<Roster>,
+    /// The present, in milliseconds since 1970, if times to live have gone on running since the backup was taken.
+    pub now_ms: Option<u64>,
 }
 
 impl Options {

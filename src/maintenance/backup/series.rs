@@ -2,14 +2,12 @@
 //!
 //! A *history* consists of the backups of one cluster, for as long as its revisions do not go back. Only a newer backup
 //! of the same history can supersede a backup, and `falls` spares some even then. The cluster's name does not identify
-//! a history, because a cluster that is founded again has the same name. So each backup gets a [`Label`] with the IDs
-//! of the nodes' data directories.
+//! a history, because a cluster that is founded again has the same name. So each backup records its [`Origin`].
 //!
 //! A history is split into *series* wherever the cluster lost all its keys. "The latest backup" is then ambiguous, and
 //! the user must choose. Release 0.7.0 knows only series, and deletes no backup of an earlier series.
 //!
-//! Earlier releases wrote no labels. A cluster's first label *adopts* such backups into its series if the cluster is
-//! old enough to have made them.
+//! A backup that was taken without a listing has no [`Label`]. The next one *adopts* it into its series.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::falls::{self, Counts, Fall, Sequel, is_fall};
+use crate::logic::cluster::Identity;
+use crate::logic::is_default;
 use crate::logic::kv::op::Revision;
+use crate::maintenance::origin::Origin;
 
 /// The summary figures of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,11 @@ use crate::logic::kv::op::Revision;
 pub(crate) struct Totals {
     /// The name of the cluster.
     pub cluster: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub identity: Identity,
+    /// See [`Source::archived`](crate::logic::cluster::Source::archived).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archived: Option<(String, u64)>,
     pub keys: u64,
     /// The number of keys without a lease or a TTL. Running programs rewrite the other keys by themselves, so only
     /// permanent keys show that a cluster still has its data.
@@ -45,7 +51,8 @@ impl Totals {
     /// Whether this can be a later state of the same cluster.
     pub(crate) fn is_later_than(&self, earlier: &Totals) -> bool {
         let is_set_back = self.revisions.iter().zip(&earlier.revisions).any(|(now, then)| now < then);
-        self.cluster == earlier.cluster && !is_set_back
+        let ids = self.identity.id().zip(earlier.identity.id());
+        ids.map_or(self.cluster == earlier.cluster, |(own, earlier)| own == earlier) && !is_set_back
     }
 
     /// Whether none of the permanent keys of `earlier` survives, and their number has at least halved. The number need
@@ -94,42 +101,35 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn origin(&self) -> Origin {
+        let Label { stores, recovery, .. } = self.label.clone().unwrap_or_default();
+        Origin {
+            cluster: self.totals.cluster.clone(),
+            identity: self.totals.identity.clone(),
+            stores,
+            recovery,
+        }
+    }
+
     /// Whether this is a stale backup that lacks writes which the previous backup has.
     pub(crate) fn is_behind(&self) -> bool {
         self.label.as_ref().is_some_and(|label| label.sequence == BEHIND)
     }
 }
 
-/// The identity that distinguishes a cluster from others with the same name.
+/// How a new backup was taken.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Identity {
-    /// The IDs of the data directories of the members.
-    pub stores: BTreeSet<u64>,
-    /// The IDs of the data directories of removed nodes, and of directories that were replaced.
-    pub former_stores: BTreeSet<u64>,
-    pub recovery: u64,
-    /// A lower bound of the cluster's age, in seconds.
-    pub age: u64,
-    /// Whether the backup uses stale reads. A lower revision then does not prove that the cluster was rolled back.
+pub(crate) struct Taking {
+    pub origin: Origin,
+    /// Whether it uses stale reads. A lower revision then does not prove that the cluster was rolled back.
     pub is_stale: bool,
+    /// Whether the directory has backups that could not be read.
+    pub has_unreadable: bool,
 }
 
-impl Identity {
-    fn has_made(&self, label: &Label) -> bool {
-        let is_known = |store| self.stores.contains(store) || self.former_stores.contains(store);
-        label.recovery == self.recovery && label.stores.iter().any(is_known)
-    }
-}
-
-/// Returns the label of a new backup. `has_unreadable` is set if the directory has backups that `entries` lacks.
-pub(crate) fn label(
-    entries: &[Entry],
-    has_unreadable: bool,
-    cluster: &Identity,
-    totals: &Totals,
-    date: u64,
-) -> Label {
-    let label = place(entries, has_unreadable, cluster, totals, date);
+/// Returns the label of a new backup.
+pub(crate) fn label(entries: &[Entry], taking: &Taking, totals: &Totals, date: u64) -> Label {
+    let label = place(entries, taking, totals, date);
     if label.sequence == BEHIND {
         return label;
     }
@@ -140,9 +140,11 @@ pub(crate) fn label(
 }
 
 /// Returns the part of a label that places a new backup in a series.
-fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &Totals, date: u64) -> Label {
+fn place(entries: &[Entry], taking: &Taking, totals: &Totals, date: u64) -> Label {
+    let Taking { origin: cluster, is_stale, has_unreadable } = taking;
     let own = entries.iter().filter_map(|entry| Some((entry, entry.label.as_ref()?)));
-    let last = own.filter(|(_, label)| cluster.has_made(label)).max_by_key(|(_, label)| label.sequence);
+    let last =
+        own.filter(|(entry, _)| cluster.is_same(&entry.origin())).max_by_key(|(_, label)| label.sequence);
     let new = Label {
         stores: cluster.stores.clone(),
         recovery: cluster.recovery,
@@ -154,8 +156,9 @@ fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &T
     // Series IDs are deterministic, so that two concurrent commands choose the same one.
     let Some((entry, last)) = last else {
         // The new backup must not join a series with which it was not compared.
-        let unique = (cluster.stores.is_empty() || has_unreadable).then_some(date);
-        let series = hash(cluster.stores.iter().copied().chain([cluster.recovery]).chain(unique));
+        let unique = (cluster.stores.is_empty() || *has_unreadable).then_some(date);
+        let ids = cluster.stores.iter().copied().chain([cluster.recovery]).chain(cluster.identity.id());
+        let series = hash(ids.chain(unique));
         return Label { series, adopts: (first_to_adopt(entries, cluster, totals, date), date), ..new };
     };
     let next = hash([last.series, last.sequence]);
@@ -164,7 +167,7 @@ fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &T
         Label { series: last.series, origin, adopts: (last.adopts.0, date), ..new }
     } else if totals.is_later_than(&entry.totals) {
         Label { series: next, origin: origin.or(Some(last.series)), ..new }
-    } else if cluster.is_stale {
+    } else if *is_stale {
         Label { series: last.series, origin, sequence: BEHIND, ..new }
     } else {
         Label { series: next, ..new }
@@ -184,15 +187,12 @@ fn hash(numbers: impl IntoIterator<Item = u64>) -> u64 {
 
 /// Returns the date of the oldest unlabelled backup from which each later backup, up to the new one, continues the
 /// previous backup's data.
-fn first_to_adopt(entries: &[Entry], cluster: &Identity, totals: &Totals, date: u64) -> u64 {
-    // A recovery may have lost writes, and the cluster's age does not show when the recovery happened.
-    let recovered = cluster.recovery.div_ceil(1_000_000);
-    let founded = date.saturating_sub(cluster.age).max(recovered);
+fn first_to_adopt(entries: &[Entry], cluster: &Origin, totals: &Totals, date: u64) -> u64 {
     let mut earlier = by_date(entries);
     earlier.retain(|entry| entry.totals.cluster == totals.cluster && entry.date < date);
     let mut first = (date, totals);
     for entry in earlier.into_iter().rev() {
-        if entry.label.is_some() || entry.date <= founded || !first.1.continues(&entry.totals) {
+        if entry.label.is_some() || !cluster.is_same(&entry.origin()) || !first.1.continues(&entry.totals) {
             break;
         }
         first = (entry.date, &entry.totals);
@@ -213,7 +213,8 @@ pub(crate) fn all(entries: &[Entry]) -> Vec<Vec<&Entry>> {
     labelled.sort_by_key(|(_, label)| label.sequence);
     let adopter = |entry: &Entry| {
         let adopts = |(other, label): &&(&Entry, &Label)| {
-            other.totals.cluster == entry.totals.cluster
+            let ids = other.totals.identity.id().zip(entry.totals.identity.id());
+            ids.map_or(other.totals.cluster == entry.totals.cluster, |(one, other)| one == other)
                 && (label.adopts.0..label.adopts.1).contains(&entry.date)
         };
         labelled.iter().find(adopts).map(|(_, label)| *label)
@@ -347,7 +348,7 @@ pub(crate) fn candidates(entries: &[Entry]) -> Vec<&Entry> {
     let mut candidates: Vec<&Entry> = all(entries).iter().map(|series| newest(series)).collect();
     let last = candidates.pop();
     // Ignore an empty backup unless its series is the newest, because it holds no data that the user could miss.
-    candidates.retain(|entry| entry.totals.permanent_keys > 0);
+    candidates.retain(|entry| entry.totals.keys > 0);
     candidates.extend(last);
     candidates
 }

@@ -1,5 +1,6 @@
-//! The trailer of a backup in a directory, which holds the backup's totals and its series, so that a directory can be
-//! listed without reading whole files. The trailer follows the last part, where all releases ignore it on a restore.
+//! The trailer of a backup, which holds its totals, its cluster and its series, so that a directory can be listed
+//! without reading whole files.
+//! The trailer follows the last part, where all releases ignore it on a restore.
 
 use std::io::{self, Read};
 
@@ -20,16 +21,30 @@ const MAX_END_BYTES: usize = PART_HEADER_BYTES + 16;
 #[derive(Serialize, Deserialize)]
 struct Trailer {
     totals: Totals,
-    label: Label,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    label: Option<Label>,
 }
 
-/// Appends the trailer to a complete backup.
-pub(crate) fn append(out: &mut Target, totals: &Totals, label: &Label) -> Result<(), BackupError> {
-    let trailer = Trailer { totals: totals.clone(), label: label.clone() };
+/// Appends the trailer to a complete backup, unless it would name neither a cluster's ID nor a series.
+pub(crate) fn append(out: &mut Target, totals: &Totals, label: Option<&Label>) -> Result<(), BackupError> {
+    if label.is_some() || totals.identity.id().is_some() {
+        out.writer().write_all(&encode(totals, label)).map_err(unwritable)?;
+    }
+    out.finish()
+}
+
+pub(in crate::maintenance) fn encode(totals: &Totals, label: Option<&Label>) -> Vec<u8> {
+    let trailer = Trailer { totals: totals.clone(), label: label.cloned() };
     let framed = frame(&rmp_serde::to_vec_named(&trailer).expect("plain data has a MessagePack form"));
     let length = u32::try_from(framed.len()).expect("a trailer is short");
-    out.writer().write_all(&[&framed[..], &length.to_le_bytes(), MAGIC].concat()).map_err(unwritable)?;
-    out.writer().flush().map_err(unwritable)
+    [&framed[..], &length.to_le_bytes(), MAGIC].concat()
+}
+
+/// Reads what follows the last part of a backup. Returns the totals, if that is an intact trailer.
+pub(super) fn read(from: &mut dyn Read) -> Result<Option<Totals>, BackupError> {
+    let mut tail = Vec::new();
+    from.take(TAIL_BYTES).read_to_end(&mut tail).map_err(unreadable)?;
+    Ok(trailer(&tail).map(|trailer| trailer.totals))
 }
 
 /// Returns the totals and the label of a backup of `size` bytes, without verifying it. Reads only the two ends of the
@@ -44,7 +59,7 @@ pub(crate) fn describe(
         from.take(TAIL_BYTES).read_to_end(&mut tail).map_err(unreadable)?;
     }
     if let Some(Trailer { totals, label }) = trailer(&tail) {
-        return Ok((totals, Some(label)));
+        return Ok((totals, label));
     }
     let keys = keys_at_end(&tail).ok_or_else(|| {
         BackupError::Damaged("it is incomplete, or was not written by `quorate backup`".to_owned())
@@ -89,7 +104,7 @@ mod tests {
         out.writer().write_all(&head(begin, Roster::default())).expect("written");
         out.part(&Part::Shard { shards: 1, revision: 7 }).expect("written");
         out.part(&Part::End { keys }).expect("written");
-        trailer.iter().for_each(|(totals, label)| append(&mut out, totals, label).expect("written"));
+        trailer.iter().for_each(|(totals, label)| append(&mut out, totals, Some(label)).expect("written"));
         drop(out);
         let mut bytes = Vec::new();
         file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("read");

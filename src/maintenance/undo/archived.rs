@@ -19,7 +19,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, AuditEntry, Revision, Revisions};
-use crate::maintenance::archive::{ArchiveError, Change, Found, Hole, Lack, Line, SKEW_MS, Walk, offload};
+use crate::maintenance::archive::{ArchiveError, Change, Found, Hole, Lack, Line, Walk, offload};
 use crate::messages::admin::{AdminReply, AdminRequest};
 
 /// A line of an archive that is known to contain this cluster's past.
@@ -36,9 +36,7 @@ pub(crate) struct Archived {
 struct Gathered {
     selection: Selection,
     cluster: Sharding,
-    /// The time to which the cluster was restored, or `u64::MAX`. Later archived changes did not happen in this
-    /// cluster.
-    restored_ms: u64,
+    descent: Descent,
     /// The runs, grouped by the cluster's shards.
     runs: BTreeMap<ShardId, Runs>,
     summary: Summary,
@@ -51,22 +49,22 @@ struct Gathered {
 impl Gathered {
     fn add_archived(&mut self, found: Found) {
         match found {
-            Found::Hole(hole) if hole.from_ms.is_some_and(|from_ms| from_ms > self.restored_ms) => {}
-            Found::Hole(hole) => self.add_hole(&hole),
-            Found::Change(shard, change) => {
-                let unix_ms = change.label.as_ref().map_or(0, |label| label.unix_ms);
-                // A change just after the restore time may be included in the cluster, so it still protects its key.
-                if unix_ms <= self.restored_ms.saturating_add(SKEW_MS) {
-                    self.add(shard, change, unix_ms <= self.restored_ms);
-                }
+            Found::Hole(hole)
+                if hole.revisions.iter().any(|(shard, it)| self.descent.includes(*shard, it.min)) =>
+            {
+                self.add_hole(&hole);
             }
+            Found::Change(shard, change) if self.descent.includes(shard, change.event.revision()) => {
+                self.add(shard, change);
+            }
+            Found::Hole(_) | Found::Change(..) => {}
         }
     }
 
-    fn add(&mut self, shard: ShardId, change: Change, has_happened: bool) {
+    fn add(&mut self, shard: ShardId, change: Change) {
         self.changes += 1;
         let entry = AuditEntry { event: change.event, label: change.label, ..AuditEntry::default() };
-        let is_selected = has_happened && self.selection.selects_change(shard, &entry);
+        let is_selected = self.selection.selects_change(shard, &entry);
         if is_selected {
             self.summary.add(entry.label.as_ref());
         }
@@ -75,8 +73,7 @@ impl Gathered {
                 self.deletions.note(&entry);
             }
             let is_left_out = !self.selection.revisions.contains_key(&shard);
-            let may_be_part =
-                has_happened && is_left_out && self.selection.selects_label(entry.label.as_ref());
+            let may_be_part = is_left_out && self.selection.selects_label(entry.label.as_ref());
             self.nearby.note(shard, &entry, may_be_part);
         }
         self.runs
@@ -121,9 +118,9 @@ impl Archived {
         Ok(Archived { line, sharding, cluster: client.sharding().await?, descent })
     }
 
-    /// If the cluster was restored from the line, returns the end of the second to which it was restored.
+    /// If the cluster was restored from the line, returns the time to which it was restored.
     pub(crate) fn restored_ms(&self) -> Option<u64> {
-        if let Descent::Restored { unix_ms } = self.descent { Some(unix_ms) } else { None }
+        if let Descent::Restored { unix_ms, .. } = self.descent { Some(unix_ms) } else { None }
     }
 
     /// Runs work that reads files on another thread, so that the connections stay alive.
@@ -151,20 +148,21 @@ impl Archived {
         }
         let now_ms = clock(client).await;
         let restored_ms = self.restored_ms();
-        let is_within = move |change: &Change| {
-            restored_ms.is_none_or(|end_ms| change.label.as_ref().is_none_or(|label| label.unix_ms <= end_ms))
-        };
+        let descent = self.descent.clone();
         let selection = selection.clone();
         let search = move |line: &mut Line| {
             let is_wanted = selection.key_filter();
-            let whole = Walk::new(line, (None, restored_ms), &BTreeMap::new(), now_ms)?;
+            let (start, end) = selection.bounds();
+            let whole = Walk::new(line, (None, restored_ms), &BTreeMap::new(), now_ms)?.within(&start, &end);
             let mut later = None;
             while !last.is_complete
                 && let Some(mut walk) = whole.backwards(line, later.as_ref())
             {
                 let mut changes = Vec::new();
                 let mut add = |found| match found {
-                    Found::Change(shard, change) if is_within(&change) => changes.push((shard, change)),
+                    Found::Change(shard, change) if descent.includes(shard, change.event.revision()) => {
+                        changes.push((shard, change))
+                    }
                     Found::Change(..) | Found::Hole(_) => {}
                 };
                 while walk.step(line, &is_wanted, &mut add)? {}
@@ -238,7 +236,7 @@ impl Archived {
         let mut gathered = Gathered {
             selection: selection.clone(),
             cluster: self.cluster,
-            restored_ms: restored_ms.unwrap_or(u64::MAX),
+            descent: self.descent.clone(),
             runs: BTreeMap::new(),
             summary: Summary::default(),
             deletions: Deletions::default(),
@@ -251,7 +249,8 @@ impl Archived {
             |(shard, it): (&ShardId, &Revisions)| (*shard, Revisions { max: Revision::MAX, ..*it });
         let revisions = selection.revisions.iter().map(open_ended).collect();
         let find = move |line: &mut Line| Walk::new(line, (since_ms, restored_ms), &revisions, now_ms);
-        let mut walk = self.read(find).await?;
+        let (start, end) = selection.bounds();
+        let mut walk = self.read(find).await?.within(&start, &end);
         let mut is_last_round = restored_ms.is_some();
         if !is_last_round {
             walk = walk.endless();
@@ -344,7 +343,7 @@ impl Archived {
                 });
             }
             changes.sort_by_key(|change| change.event.revision());
-            changes.into_iter().for_each(|change| gathered.add(shard, change, true));
+            changes.into_iter().for_each(|change| gathered.add(shard, change));
         }
         Ok(ends)
     }

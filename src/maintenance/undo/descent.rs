@@ -1,28 +1,19 @@
-//! Determines whether a line of an archive contains the past of a given cluster. Keys and revisions are no proof: two
-//! clusters that were filled by the same script have identical keys and revisions.
+//! Determines whether a line of an archive contains the past of a given cluster.
 
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditPage, Revision, Revisions};
-use crate::maintenance::archive::{About, Line, Point, claim, is_rebuilt_from};
-use crate::messages::backup::date_of;
+use crate::maintenance::archive::{About, Line, Point};
+use crate::maintenance::origin::Origin;
 
 /// How a cluster descends from a line.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Descent {
     /// The cluster wrote the line.
     Same,
-    /// The cluster was restored from the line, to a state within the second that ends at this time.
-    Restored { unix_ms: u64 },
-}
-
-/// Converts a permission error to `None`.
-fn if_allowed<T>(result: Result<T, ClerkError>) -> Result<Option<T>, ClerkError> {
-    match result {
-        Err(ClerkError::PermissionDenied(_)) => Ok(None),
-        result => result.map(Some),
-    }
+    /// The cluster was restored from the line, to the state of this time and these revisions.
+    Restored { unix_ms: u64, revisions: Vec<Revision> },
 }
 
 /// Reads a change of any key with this revision.
@@ -42,15 +33,13 @@ impl Descent {
         about: &About,
         last: &Point,
     ) -> Result<Option<Descent>, ClerkError> {
-        let backup = if_allowed(client.load_status(ShardId(1)).await)?.map_or(0, |load| load.backup);
-        let end_ms = line.index.runs.last().map_or(0, |run| run.to.unix_ms);
-        if let Some(unix_ms) = date_of(backup).filter(|it| *it <= end_ms && is_rebuilt_from(backup, line)) {
-            return Ok(Some(Descent::Restored { unix_ms: unix_ms + 999 }));
+        let cluster = Origin::of(client, &client.await_cluster().await?).await?;
+        if let Some((unix_ms, revisions)) = line.restored_state(&cluster) {
+            return Ok(Some(Descent::Restored { unix_ms, revisions: revisions.to_vec() }));
         }
-        if client.sharding().await?.all().count() != last.shards.len() {
+        if !cluster.is_same(&about.origin) || client.sharding().await?.all().count() != last.shards.len() {
             return Ok(None);
         }
-        let mut is_shown = false;
         for (shard, id) in last.shards.iter().zip(1..).filter(|(shard, _)| shard.label_ms != 0) {
             let found_ms = match page_at(client, ShardId(id), shard.revision).await {
                 Ok(page) if page.oldest > shard.revision => continue,
@@ -60,31 +49,34 @@ impl Descent {
                 Err(ClerkError::PermissionDenied(_)) => break,
                 Err(error) => return Err(error),
             };
-            // The histories differ. That can happen even on the same machines, if all their disks were rolled back.
+            // The histories differ, because all disks were rolled back.
             if found_ms != Some(shard.label_ms) {
                 return Ok(None);
             }
-            is_shown = true;
         }
-        if !is_shown && let Some(map) = if_allowed(client.cluster_at(u64::MAX).await)? {
-            is_shown = map.members().any(|(_, member)| about.stores.contains(&member.store));
+        Ok(Some(Descent::Same))
+    }
+
+    /// Whether a change of the line has happened in the cluster.
+    pub(super) fn includes(&self, shard: ShardId, revision: Revision) -> bool {
+        match self {
+            Descent::Same => true,
+            Descent::Restored { revisions, .. } => {
+                revisions.get(shard.0 as usize - 1).is_some_and(|it| revision <= *it)
+            }
         }
-        if !is_shown && let Some(claims) = if_allowed(claim::all(client).await)? {
-            is_shown = claims.iter().any(|(_, claim)| claim.line == line.name);
-        }
-        Ok(is_shown.then_some(Descent::Same))
     }
 
     /// Whether a shard's history continues the line without a hole. The history contains the changes after `oldest`,
     /// and the line was read up to `reached`.
     pub(super) async fn is_continued(
-        self,
+        &self,
         client: &Client,
         shard: ShardId,
         reached: Revision,
         oldest: Revision,
     ) -> Result<bool, ClerkError> {
-        if self == Descent::Same {
+        if *self == Descent::Same {
             return Ok(oldest <= reached);
         }
         // After a restore, a shard's history begins with an empty revision. A recovery has the same effect, so rule it

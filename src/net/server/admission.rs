@@ -77,6 +77,8 @@ pub(crate) fn require(rights: &Rights, principal: &Principal, need: Need<'_>) ->
 pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
     match body {
         RequestBody::Write { command, .. } => Need::Command(command),
+        // A compaction may be meant to erase a secret.
+        RequestBody::Read { op: Op::Audit(audit), .. } if audit.compacted => Need::Operate,
         RequestBody::Read { op, .. } => Need::Op(op),
         // A worker gets the environment and the files of every job.
         RequestBody::MapReduce(MapReduceRequest::Report(_) | MapReduceRequest::Download { .. }) => {
@@ -109,7 +111,7 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
 pub(crate) fn need_of_change(request: u64, change: &CatalogChange, rights: &Rights) -> Need<'static> {
     match change {
         CatalogChange::Member(MemberChange::Start { .. }) => Need::Join,
-        CatalogChange::NoteBackup { .. } => Need::Operate,
+        CatalogChange::NoteBackup { .. } | CatalogChange::NoteSource(_) => Need::Operate,
         // Allow the retry of an applied change, which may have revoked its own client's rights. This is safe: a retry
         // has no effect, and request IDs are random.
         CatalogChange::Account(_) if rights.catalog().requests.contains(&request) => Need::Nothing,

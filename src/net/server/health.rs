@@ -67,7 +67,7 @@ pub(in crate::net) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<
     asks.retain(|ask| match ask.request.body {
         RequestBody::Admin(AdminRequest::Integrity) => {
             let mut integrity = router.integrity();
-            integrity.data_id = router.map().and_then(|map| router.catalog().data_id(&map));
+            integrity.identity = router.map().map(|map| router.catalog().identity(&map)).unwrap_or_default();
             if ask.reply.user().is_some() {
                 integrity.hide_clients();
             }

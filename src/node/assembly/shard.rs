@@ -280,9 +280,8 @@ impl Factory {
         let last = state.last().index;
         *self.state.lock() = Some(state);
         *self.lineage.lock() = restored.restored_lineage();
-        let has_port = crate::node::etcd::has_port(&shared.config, self.replica.shard);
         let applier = Applier::new(self.replica.clone(), restored)
-            .with_watches(watches.port(), StoreSize::new(shared.resident.clone()), has_port)
+            .with_watches(watches.port(), StoreSize::new(shared.resident.clone()))
             .with_transactions(server.port());
         let has_map = self.replica.shard == system_shard(shared.config.cluster.shards);
         Ok(if has_map { applier.following_map(last) } else { applier })

@@ -17,7 +17,7 @@ use super::upgrade::{NodeLevels, Upgrade};
 use super::{certificates, next_step};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::{ClusterMap, ZoneRisk, Zones};
+use crate::logic::cluster::{ClusterMap, Identity, Source, ZoneRisk, Zones};
 use crate::logic::features::OLDEST;
 use crate::logic::health::{Commits, Health, STALL, Unready, assess};
 use crate::logic::ids::{NodeId, ShardId};
@@ -256,6 +256,10 @@ impl Survey {
         self.integrity.values().filter_map(|integrity| integrity.last_backup_unix_ms).max()
     }
 
+    fn identity(&self) -> Option<&Identity> {
+        self.integrity.values().map(|integrity| &integrity.identity).find(|identity| identity.id().is_some())
+    }
+
     /// Returns the archives; `None` if no node with their records has answered.
     pub(crate) fn archives(&self) -> Option<Vec<Archive>> {
         archives::assess(&self.asked)
@@ -352,6 +356,13 @@ impl Survey {
             "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
         });
         value["last_backup_unix_ms"] = json!(self.last_backup_unix_ms());
+        if let Some(Identity { id, source }) = self.identity() {
+            let text = |id: &u64| format!("{id:016x}");
+            value["id"] = json!(text(id));
+            value["source"] = json!(source.as_ref().map(|Source { ids, revisions, .. }| {
+                json!({"id": ids.first().map(text), "revisions": revisions})
+            }));
+        }
         value["archives"] = json!(self.archives());
         if let Some((since_ms, _)) = history_reach(&self.asked) {
             value["history_since_ms"] = since_ms.into();

@@ -166,15 +166,15 @@ impl Run {
         }
     }
 
-    /// Compacts the history at random times. In a run with faults, a compaction may reach the current revision.
+    /// Compacts the history at random times. A compaction may reach the current revision.
     pub(super) async fn compact(&self, mut random: Rng) {
         let client = self.cluster.client_with_deadline("compactor", 3 * SECOND).await;
         let longest_ms = [2000, 10_000][random.usize(..2)];
-        let least_age_ms = if self.is_calm || random.bool() { 3000 } else { 0 };
+        let longest_age_ms = [0, 6000][random.usize(..2)];
         while !self.has_ended.get() {
             pause(&mut random, longest_ms).await;
             let shard = random.choice(Vec::from_iter(self.shards())).expect("a cluster has shards");
-            let below = self.revision_at(shard, self.now_ms() - least_age_ms - random.u64(..3000));
+            let below = self.revision_at(shard, self.now_ms() - random.u64(..=longest_age_ms));
             let _ = client.with_shard(shard).compact(below).await;
         }
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::clients::{SHORT_TTL_MS, call_of};
 use super::states::{Division, State};
 use super::{
-    CHANGES, CLAIM, Clocks, IN_GAP, INTACT, KEPT, LEASES, REFUSAL, Run, SECOND, TIME, failed, pause,
+    CHANGES, CLAIM, Clocks, IDENTITY, IN_GAP, INTACT, KEPT, LEASES, REFUSAL, Run, SECOND, TIME, failed, pause,
 };
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
@@ -48,10 +48,15 @@ impl Run {
 
     pub(super) async fn read_now_and_then(&self, mut random: Rng) {
         let client = self.cluster.client_with_deadline("reader", SECOND).await;
+        let mut first_id = None;
         let mut read_once = async || {
             pause(&mut random, 600).await;
             let saved_ms = claim::all(&client).await.ok().and_then(|mut all| all.pop()?.1.saved_unix_ms);
             saved_ms.map_or(Ok(()), |saved_ms| self.check_claim(saved_ms))?;
+            if let Some(id) = client.identity().await.ok().and_then(|identity| identity.id()) {
+                let first = *first_id.get_or_insert(id);
+                self.require(IDENTITY, id == first, || format!("the ID {first} has become {id}"))?;
+            }
             if let Some(mut line) = self.line(&self.bucket.exact())? {
                 self.check_files(&mut line)?;
             }
@@ -126,9 +131,9 @@ impl Run {
             Target::At(unix_ms) => {
                 self.check_order(&division, true)?;
                 let end_ms = line.index.runs.last().map_or(0, |run| run.to.unix_ms);
-                let is_right = state.unix_ms <= *unix_ms && rebuilt.is_short == (end_ms < *unix_ms);
+                let is_right = state.unix_ms <= *unix_ms && *unix_ms <= end_ms;
                 self.require(TIME, is_right || self.clocks == Clocks::Jumping, || {
-                    format!("the line ends at {end_ms}, and is_short is {}", rebuilt.is_short)
+                    format!("the line ends at {end_ms}")
                 })?;
                 self.check_times(&division, *unix_ms, end_ms.min(*unix_ms).saturating_sub(self.lag_ms()))
             }
@@ -177,6 +182,9 @@ impl Run {
                 let is_promised = matches!(target, Target::At(_))
                     && line.index.periods().iter().any(|(from, to)| (*from..=*to).contains(&unix_ms));
                 is_listed && (jumps || !is_promised) && (!self.is_calm || gap.cause == Cause::NoBase)
+            }
+            (ArchiveError::TooLate { last_ms }, Target::At(unix_ms)) => {
+                unix_ms > last_ms && line.index.runs.last().is_some_and(|run| run.to.unix_ms == *last_ms)
             }
             (ArchiveError::TooEarly { first_ms }, Target::At(unix_ms)) => jumps || unix_ms < first_ms,
             (ArchiveError::TooEarly { first_ms }, Target::Before(named)) => {

@@ -11,7 +11,7 @@ use super::clients::{LONG_TTL_MS, SHORT_TTL_MS};
 use super::followers::Followers;
 use super::reads::{open, read};
 use super::states::{State, all_keys, timeless};
-use super::{Clocks, LONG_HISTORY, NEW_LINE, RESTORES, Run, SECOND, failed};
+use super::{Clocks, IDENTITY, LONG_HISTORY, NEW_LINE, RESTORES, Run, SECOND, failed};
 use crate::client::Client;
 use crate::logic::kv::op::{Lifetime, Record};
 use crate::maintenance::archive::{ArchiveError, Rebuilt, Target};
@@ -33,7 +33,7 @@ enum Disaster {
     Recovery,
 }
 
-async fn restore(client: &Client, rebuilt: &Rebuilt) -> Result<(), BackupError> {
+pub(super) async fn restore(client: &Client, rebuilt: &Rebuilt) -> Result<(), BackupError> {
     let read = || rebuilt.open().map_err(|error| BackupError::Io("read", error));
     let options = Options { seen_revision: Some(0), ..Options::default() };
     let contents = backup::survey(read()?)?;
@@ -125,6 +125,7 @@ impl Run {
         self.note(format!("the sequel is a {disaster:?}"));
         nemesis.dismiss();
         let old = self.present_line()?.name;
+        let before = self.operator().await.identity().await.map_err(failed)?;
         let rebuilt = self.draw_state(random)?;
         let mut nodes = Vec::from_iter(cluster.nodes().into_iter().filter(|node| cluster.is_founder(*node)));
         let mut volumes = Vec::new();
@@ -171,6 +172,17 @@ impl Run {
         }
         let new = self.await_line(&client, |name| name != old).await?;
         self.check_old_line(&old, &last, &client).await?;
+        let after = client.identity().await.map_err(failed)?;
+        let is_restored_state = after.source.as_ref().is_some_and(|it| it.revisions == rebuilt.revisions);
+        let is_right = match disaster {
+            Disaster::Rollback => after == before,
+            Disaster::Founding => after.id != before.id && after.source.is_none(),
+            Disaster::Recovery => after.id != before.id && after.ancestors() == [before.id],
+            Disaster::Restore => {
+                after.id != before.id && after.ancestors() == [before.id] && is_restored_state
+            }
+        };
+        self.require(IDENTITY, is_right, || format!("{before:?} has become {after:?}"))?;
 
         let chosen = |target| open(&self.bucket.exact()).choose(&target).map(|line| line.name);
         let latest = chosen(Target::Latest);

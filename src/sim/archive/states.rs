@@ -56,7 +56,8 @@ impl State {
                     state.records.extend(records.into_iter().map(|it| (it.key.clone(), it)))
                 }
                 Part::Roster(roster) => state.users = roster.accounts.users.into_keys().collect(),
-                Part::Begin { .. } | Part::Users(_) | Part::Records(_) | Part::End { .. } => {}
+                Part::Begin { .. } | Part::Users(_) | Part::Records(_) => {}
+                Part::End { .. } => break,
             }
         }
         assert_eq!(state.revisions, rebuilt.revisions, "a backup must have the revisions that are reported");

@@ -13,7 +13,7 @@ use crate::sim::{Process, simulate};
 
 /// Two followers run, and a client renews a lease.
 #[test]
-fn an_idle_cluster_writes_no_file_in_an_hour() {
+fn an_idle_cluster_writes_only_markers_in_an_hour() {
     const DATE_MS: u64 = 500_000 * HOUR_MS;
     simulate(async || {
         let mut options = ClusterOptions::new(1, 1);
@@ -44,7 +44,9 @@ fn an_idle_cluster_writes_no_file_in_an_hour() {
             client.renew_lease(lease).await.expect("it lives");
             sleep(20 * SECOND).await;
         }
-        assert_eq!(bucket.written()[before.len()..], [""; 0]);
+        let is_marker = |file: &&String| file.ends_with(".idle");
+        assert_eq!(bucket.written()[before.len()..].iter().find(|file| !is_marker(file)), None);
+        assert!((2..=3).contains(&bucket.files().iter().filter(is_marker).count()), "{:?}", bucket.files());
         let (_, claim) = claim::all(&client).await.expect("it is read").remove(0);
         let now_ms = DATE_MS + cluster.watch().now().as_millis() as u64;
         assert!(

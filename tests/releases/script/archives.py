@@ -19,6 +19,8 @@ LEASE = "1d"
 LONG_VALUE = "long " * 200
 # More than the time after which a point is late.
 ABSENCE_S = 3.5
+# More than the time for which the nodes keep compacted changes.
+COMPACTED_S = 12
 
 
 class Writer:
@@ -108,6 +110,7 @@ def write_archive(w: Writer) -> dict[str, str]:
     w.write("compacted")
     revisions = [f"{it['shard']}:{it['revision']}" for it in w.cluster.replicas(w.program) if it["shard"]]
     w.run(f"compact {','.join(revisions)}")
+    time.sleep(COMPACTED_S)
     w.start()
     w.run("del long")
     save("last")
@@ -171,7 +174,7 @@ def record_archive(program: Program, directory: Path) -> None:
         await_line = "until grep -qs following events || ! kill -0 $!; do sleep 0.1; done"
         found = r.shell(f"""{follow} {await_line}; kill $! && wait $! && grep -o '"new":[a-z]*' events""")
         expect(found.strip(), '"new":false', "whether the follower begins a line")
-        expect(r.shell(f"quorate get a --backup {PLACE} --at now").strip(), "continued", "a later change")
+        expect(r.shell(f"quorate get a --backup {PLACE}").strip(), "continued", "a later change")
         r.shell(f"quorate check {PLACE}", "nothing")
 
 

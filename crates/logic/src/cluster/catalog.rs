@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::healing::{HealError, HealRequest, Heals};
+use super::identity::{Identity, Source, id_after};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced, Vacancies, Zones};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::RIGHTS;
+use crate::features::{IDENTITY, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
 use crate::is_default;
 
@@ -70,9 +71,22 @@ pub struct Catalog {
     /// The date of the last verified backup, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup_unix_ms: Option<u64>,
+    /// Which data the cluster has; see [`identity`](Self::identity).
+    #[serde(skip_serializing_if = "is_default")]
+    pub identity: Identity,
 }
 
 impl Catalog {
+    /// Returns the identity of the cluster. Its ID is recorded with the first change, and until then follows from the
+    /// random ID of the first directory. So clients need not wait for that change.
+    pub fn identity(&self, map: &ClusterMap) -> Identity {
+        let store = self.first_store(map);
+        if self.identity.id().is_some() || store == 0 || self.is_awaited || map.level < IDENTITY {
+            return self.identity.clone();
+        }
+        Identity { id: id_after(store, map.recovery), source: None }
+    }
+
     /// Whether a node that has `known` should replace it with this catalog.
     pub fn supersedes(&self, known: &Catalog) -> bool {
         !self.is_awaited && (known.is_awaited || self.number > known.number)
@@ -112,6 +126,8 @@ pub enum CatalogChange {
         /// The date of the backup, in milliseconds since 1970.
         unix_ms: u64,
     },
+    /// Records what a restore or an import fills the cluster from.
+    NoteSource(Box<Source>),
 }
 
 /// Why a [`CatalogChange`] is not possible.
@@ -196,6 +212,12 @@ impl Configuration {
             CatalogChange::Member(change) => next.change_member(change, down)?,
             CatalogChange::Heal { node, request } => next.heal(*node, request, down)?,
             CatalogChange::NoteBackup { unix_ms } => next.catalog.last_backup_unix_ms = Some(*unix_ms),
+            CatalogChange::NoteSource(source) if self.map.level >= IDENTITY && source.is_plausible() => {
+                next.catalog.identity.source = Some(Source::clone(source));
+            }
+            CatalogChange::NoteSource(_) => {
+                return Err(invalid(format!("a source must be short, and needs feature level {IDENTITY}")));
+            }
             CatalogChange::ClearAlarms => {
                 next.catalog.diverged.clear();
                 next.catalog.alarms_cleared += 1;
@@ -227,6 +249,20 @@ impl Configuration {
         if next.map.level >= RIGHTS && next.catalog.accounts.lack_secret() {
             next.catalog.accounts.set_secret(&mut next.map.users, random);
             next.map.number = next.map.number.max(self.map.number + 1);
+            next.catalog.number = next.map.number;
+        }
+        next
+    }
+
+    /// Records the ID of the data in `next`, which is this configuration or its successor, if that is due.
+    #[doc(hidden)]
+    pub fn with_id(&self, mut next: Configuration) -> Configuration {
+        if next.map.level >= IDENTITY && next.catalog.identity.id().is_none() && next != *self {
+            // The first node may never start.
+            let stores = next.map.nodes.values().map(|member| member.store);
+            let store =
+                [next.catalog.first_store(&next.map)].into_iter().chain(stores).find(|store| *store != 0);
+            next.catalog.identity.id = store.map_or(0, |store| id_after(store, next.map.recovery));
             next.catalog.number = next.map.number;
         }
         next

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterMap;
 use super::catalog::{Catalog, Configuration};
-use crate::features::{Level, NAMED_CURSORS};
+use crate::features::Level;
 use crate::ids::{GroupId, LogPosition, NodeId, ShardId};
 use crate::is_default;
 use crate::raft::lineage::Lineage;
@@ -147,13 +147,6 @@ impl Catalog {
     pub fn first_store(&self, map: &ClusterMap) -> u64 {
         let Some((node, member)) = map.nodes.first_key_value() else { return 0 };
         self.heals.get(node).map_or(member.store, |heals| heals.first_store)
-    }
-
-    /// Returns the random number that tells this cluster from an empty one with the same name and addresses. Returns
-    /// `None` until the first node has started, and at levels whose nodes cannot parse a cursor with an ID.
-    pub fn data_id(&self, map: &ClusterMap) -> Option<u32> {
-        let store = self.first_store(map);
-        (store != 0 && !self.is_awaited && map.level >= NAMED_CURSORS).then_some(store as u32)
     }
 }
 

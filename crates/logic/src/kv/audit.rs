@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::blob;
 use super::changes::{EVENT_OVERHEAD, MAX_EXAMINED};
 use super::history::Past;
 use super::journal::Change;
 use super::key::is_reserved;
 use super::label::{Label, Mark};
 use super::limits::caps;
-use super::op::{Event, KvError, Record, Revision, Revisions};
+use super::op::{Event, KvError, OpResult, Outcome, Record, Reply, Revision, Revisions};
 use super::select::Source;
+use super::{Frozen, blob};
 
 /// The cost of a returned change, counted in examined changes. Building its entry needs several lookups.
 const STEPS_OF_ENTRY: usize = 4;
@@ -43,6 +43,9 @@ pub struct Audit {
     pub max_changes: u32,
     /// The size of the changes at which the reply ends, in bytes; 0: the limit of the server.
     pub max_bytes: u32,
+    /// Reads from the copy that a replica keeps for some seconds after a compaction. It needs a highest revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compacted: bool,
 }
 
 /// The reply to an [`Audit`].
@@ -119,6 +122,17 @@ impl Filling<'_> {
         self.bytes += entry.payload() as u64 + 4 * EVENT_OVERHEAD;
         self.steps += STEPS_OF_ENTRY;
         self.page.entries.push(entry);
+    }
+}
+
+impl Frozen {
+    /// Returns a page of changes, if this copy has those of the highest revision.
+    pub(crate) fn audit(&self, request: &Audit) -> Option<Outcome> {
+        let source = self.source();
+        let revision = source.history.journal().revision();
+        let page = |(page, _)| Reply { revision, result: OpResult::Audit(Box::new(page)) };
+        let has_newest = (source.history.oldest() + 1..=revision).contains(&request.revisions.max);
+        has_newest.then(|| source.audit(request).map(page))
     }
 }
 

@@ -410,6 +410,7 @@ impl Op {
                 let of_conditions = txn.conditions().map(Compare::level);
                 txn.ops().map(Op::level).chain(of_conditions).fold(features::HISTORY, Level::max)
             }
+            Op::Audit(audit) if audit.compacted => features::COMPACTED_CHANGES,
             Op::Audit(_) => features::LABELS,
             Op::Moment { .. } => features::TRANSACTIONS,
         }

@@ -1,18 +1,18 @@
-//! Copies of the store from before its latest compactions. They let watchers that started before a compaction still
-//! read the compacted changes.
+//! Copies of the store from before its latest compactions. They let the follower of an archive, and watchers that
+//! started before a compaction, still read the compacted changes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::kv::op::{Outcome, Revision};
+use crate::kv::op::{Audit, KvError, Outcome, Revision};
 use crate::kv::{Excerpt, Frozen, Journal};
 
 /// The minimum time for which a copy is kept, for polls that are in flight.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// Like `GRACE`, if etcd ports may need the copy. A port notices within four seconds that its replica is stuck, and
-/// then moves its watchers to this replica.
-const GRACE_FOR_PORTS: Duration = Duration::from_secs(8);
+/// Like `GRACE`, for readers that this replica does not know yet. The follower of an archive comes once a second, and
+/// a standby after five. An etcd port notices within four that its replica is stuck, and then moves its watchers here.
+const GRACE_FOR_OTHERS: Duration = Duration::from_secs(8);
 
 /// The maximum time for which a copy is kept. A watcher that needs it for longer is reading too slowly.
 pub(super) const LONGEST: Duration = Duration::from_secs(60);
@@ -42,9 +42,9 @@ impl Copies {
         self.kept.push_back(Kept { store, since: now, grace: GRACE, written });
     }
 
-    /// Like [`push`](Self::push), and keeps the copy for the watchers of etcd ports that are about to move here.
-    pub fn push_for_ports(&mut self, store: Frozen, written: u64, now: Duration) {
-        self.kept.push_back(Kept { store, since: now, grace: GRACE_FOR_PORTS, written });
+    /// Like [`push`](Self::push), and keeps the copy for readers that are about to come.
+    pub fn push_for_others(&mut self, store: Frozen, written: u64, now: Duration) {
+        self.kept.push_back(Kept { store, since: now, grace: GRACE_FOR_OTHERS, written });
     }
 
     pub fn is_empty(&self) -> bool {
@@ -70,6 +70,18 @@ impl Copies {
     /// Reads from a copy, unless it was dropped.
     pub fn read(&self, number: u64, excerpt: &Excerpt) -> Option<Outcome> {
         Some(self.kept.get(number.checked_sub(self.dropped)? as usize)?.store.excerpt(excerpt))
+    }
+
+    /// Reads from the newest copy that has the highest revision of the request. That keeps all copies for the reader's
+    /// next request.
+    pub fn audit(&mut self, request: &Audit, now: Duration) -> Outcome {
+        let mut outcome = None;
+        for kept in self.kept.iter_mut().rev().filter(|kept| now < kept.since + kept.grace) {
+            outcome = outcome.or_else(|| kept.store.audit(request));
+            kept.grace = LONGEST.min(now.saturating_sub(kept.since) + GRACE_FOR_OTHERS);
+        }
+        let asked = request.revisions.max;
+        outcome.unwrap_or(Err(KvError::Compacted { asked, oldest: asked.saturating_add(1) }))
     }
 
     /// Removes and returns the copies that are too old, or that no watcher needs. `needed` returns the lowest cursor of

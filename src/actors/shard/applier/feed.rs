@@ -22,8 +22,6 @@ const COPY_BYTES: u64 = 8 << 10;
 pub(super) struct JournalSender {
     server: Option<Port<WatchMessage>>,
     is_wanted: bool,
-    /// Whether an etcd port serves the keys of this shard.
-    has_port: bool,
     /// The floor and the revision of the last journal that was sent.
     sent: Option<(Revision, Revision)>,
     /// The approximate memory that all entries so far have added.
@@ -34,13 +32,7 @@ pub(super) struct JournalSender {
 
 impl Applier {
     /// Sets the watch server of the replica, and the counter of its memory.
-    pub(crate) fn with_watches(
-        mut self,
-        server: Port<WatchMessage>,
-        resident: StoreSize,
-        has_port: bool,
-    ) -> Self {
-        self.feed.has_port = has_port;
+    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>, resident: StoreSize) -> Self {
         self.feed.server = Some(server);
         self.feed.resident = Some(resident);
         self
@@ -64,19 +56,19 @@ impl Applier {
     }
 
     /// Notes a command of this size before it is applied. If it shortens the history, the watch server gets a copy of
-    /// the store, for the watchers that have not read the last changes yet.
+    /// the store, for the readers that have not read the last changes yet.
     pub(super) fn announce(&mut self, command: &Command, bytes: usize) {
         self.feed.written += bytes as u64 + ENTRY_BYTES;
-        let is_for_ports = self.feed.has_port && matches!(command.inner(), Command::Compact { .. });
+        let is_for_others = matches!(command.inner(), Command::Compact { .. });
         let shortens = matches!(command.inner(), Command::Compact { .. } | Command::LimitHistory { .. });
-        if is_for_ports || (self.feed.is_wanted && shortens) {
+        if is_for_others || (self.feed.is_wanted && shortens) {
             self.publish_rights(self.state.machine.stats().rights);
             self.send_journal();
             let written = self.feed.written;
             self.feed.written += COPY_BYTES;
             if let Some(server) = &self.feed.server {
                 let store = Box::new(self.state.machine.freeze());
-                let _ = server.tell(WatchMessage::Compacting { store, written, is_for_ports });
+                let _ = server.tell(WatchMessage::Compacting { store, written, is_for_others });
             }
         }
     }

@@ -34,6 +34,10 @@ impl KvServer {
             (Op::Changes(_), Kind::Wait(_)) => {
                 self.refuse_caller(caller, ProposalError::Busy("watchers while their actor restarts"));
             }
+            // The watch server has the copies from before compactions. If it is down, the dropped caller tries again.
+            (Op::Audit(audit), _) if audit.compacted => {
+                let _ = self.spec.watches.tell(WatchMessage::Audit(audit, caller));
+            }
             (op, _) => return Some((caller, op)),
         }
         None

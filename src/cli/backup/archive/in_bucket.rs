@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_buckets::{Bucket, Kind};
 
@@ -19,12 +20,17 @@ pub(super) struct InBucket {
     objects: Objects,
     /// The URL of the archive, without a slash at its end.
     root: String,
+    keeps_versions: AtomicBool,
 }
 
 impl InBucket {
     pub(super) fn open(root: &Path, control: Arc<Control>) -> Result<Self, Failure> {
         let objects = Objects::open(root, control)?;
-        Ok(Self { objects, root: root.to_string_lossy().trim_end_matches('/').to_owned() })
+        Ok(Self {
+            objects,
+            root: root.to_string_lossy().trim_end_matches('/').to_owned(),
+            keeps_versions: AtomicBool::new(false),
+        })
     }
 
     fn bucket(&self) -> &Bucket<'static> {
@@ -99,7 +105,17 @@ impl Store for InBucket {
     }
 
     fn delete(&self, file: &str) -> io::Result<()> {
-        self.bucket().delete(&self.locate(file)).map(drop).map_err(classified)
+        let deleted = self.bucket().delete(&self.locate(file)).map_err(classified)?;
+        self.keeps_versions.fetch_or(deleted.keeps_version, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn is_metered(&self) -> bool {
+        true
+    }
+
+    fn keeps_versions(&self) -> bool {
+        self.keeps_versions.load(Ordering::Relaxed)
     }
 
     fn locate(&self, file: &str) -> String {

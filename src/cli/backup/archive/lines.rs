@@ -24,7 +24,7 @@ pub(in crate::cli::backup) fn table(lines: &[Line]) -> Result<String, ArchiveErr
     for line in lines {
         let (from, to) = line.index.reach_ms().unzip();
         let [from, to] = [from, to].map(|it| it.map_or("-".to_owned(), times::precise));
-        let cluster = printable(&line.about()?.cluster, Keep::Nothing);
+        let cluster = printable(&line.about()?.origin.cluster, Keep::Nothing);
         rows.push([from, to, cluster, size_text(bytes(line)), line.place()]);
     }
     Ok(aligned(&rows))
@@ -41,7 +41,7 @@ pub(in crate::cli::backup) fn describe(line: &Line) -> Result<(String, Value), A
     let files = line.index.names.len() as u64;
     let mut text = format!(
         "{place}: the archive of the cluster {:?}; {} in {}\n{}",
-        about.cluster,
+        about.origin.cluster,
         size_text(bytes(line)),
         counted(files, "file"),
         timeline(line)
@@ -67,7 +67,8 @@ pub(in crate::cli::backup) fn describe(line: &Line) -> Result<(String, Value), A
         gap
     };
     let value = json!({
-        "name": line.name, "line": place, "cluster": about.cluster, "shards": about.shards, "files": files,
+        "name": line.name, "line": place, "cluster": about.origin.cluster, "shards": about.shards, "files": files,
+        "id": about.origin.identity.id().map(|id| format!("{id:016x}")),
         "bytes": bytes(line), "bases": bases,
         "periods": line.index.periods().into_iter().map(|(from, to)| span(from, to)).collect::<Value>(),
         "gaps": line.index.gaps().into_iter().map(gap).collect::<Value>(),

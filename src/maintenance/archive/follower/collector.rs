@@ -21,8 +21,9 @@ use super::outbox::{Taken, new_spool};
 use crate::client::{Client, unexpected_response};
 use crate::logic::access::Roster;
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::features::COMPACTED_CHANGES;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Audit, AuditEntry, Op, Revision, Revisions};
+use crate::logic::kv::op::{Audit, AuditEntry, AuditPage, Op, Revision, Revisions};
 use crate::maintenance::backup::LeaseTable;
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::backup::PART_BYTES;
@@ -131,6 +132,14 @@ impl Collector {
     pub(super) fn head(&self) -> Option<(Vec<ShardPoint>, Position)> {
         let Before::Point(last) = &self.before else { return None };
         Some((last.shards.clone(), Position { unix_ms: self.looked_ms, ..last.position() }))
+    }
+
+    /// Returns the time since the last point in which the cluster is known to have changed nothing.
+    pub(super) fn idle_time(&self) -> Option<Span> {
+        let Before::Point(last) = &self.before else { return None };
+        let from = last.position();
+        (self.looked_ms > from.unix_ms)
+            .then_some(Span { from, to: Position { unix_ms: self.looked_ms, ..from } })
     }
 
     /// Returns the leases as of the last poll.
@@ -269,15 +278,31 @@ impl Collector {
             let revisions = Revisions { min: part.after + 1, max: part.revision };
             let request = Audit { revisions, max_bytes: PART_BYTES, ..Audit::default() };
             let mut reader = client.with_shard(*shard).audits(request).await?.remove(0);
-            loop {
+            let mut is_done = false;
+            while !is_done {
+                let asked = reader.request.clone();
                 let page = match reader.next().await {
-                    Ok(None) => return Ok(true),
-                    Ok(Some(page)) if page.oldest <= part.after => page,
-                    Ok(Some(_)) | Err(ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. }) => {
+                    Ok(page) => page.expect("the last page ends the loop"),
+                    Err(ClerkError::Compacted { .. }) if !asked.compacted => {
+                        AuditPage { oldest: asked.revisions.max, ..AuditPage::default() }
+                    }
+                    Err(ClerkError::Compacted { .. } | ClerkError::FutureRevision { .. }) => {
                         return Ok(false);
                     }
                     Err(error) => return Err(ArchiveError::Cluster(error)),
                 };
+                is_done = page.next.is_none() && page.oldest <= part.after;
+                if page.next.is_none() && !is_done {
+                    // The rest is compacted, but the replica keeps a copy for a while.
+                    if client.cluster_at(u64::MAX).await?.level < COMPACTED_CHANGES {
+                        return Ok(false);
+                    }
+                    let mut rest = Audit { compacted: true, ..asked };
+                    if page.oldest < rest.revisions.max {
+                        (rest.revisions.max, rest.skip) = (page.oldest, 0);
+                    }
+                    reader = client.with_shard(*shard).audits(rest).await?.remove(0);
+                }
                 let (blocks, leases) = &mut *shared.borrow_mut();
                 let mut changes = Vec::with_capacity(page.entries.len());
                 for AuditEntry { event, label, .. } in page.entries {
@@ -294,6 +319,7 @@ impl Collector {
                     blocks.add(&Block::Changes(*shard, changes))?;
                 }
             }
+            Ok(true)
         };
         let changed = self.shards.iter().zip(shards).filter(|(_, part)| part.revision > part.after);
         iter(changed.map(read)).buffer_unordered(SHARDS_IN_FLIGHT).try_all(std::future::ready).await

@@ -14,12 +14,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::format::{Decoder, FORMAT};
 use super::super::index::{Base, ChangesFile};
-use super::super::line::Line;
+use super::super::line::{ABOUT, Line};
 use super::super::names::{Name, Span};
 use super::super::store::offload;
 use super::super::{ArchiveError, tidy};
 use super::collector::has_history;
-use super::{Event, Head, RETRY, Shared};
+use super::reader::ID;
+use super::{Event, Head, RETRY, Shared, opening};
 use crate::client::unexpected_response;
 use crate::logic::ids::ShardId;
 use crate::maintenance::backup::{self, BackupError, Target, record};
@@ -110,7 +111,11 @@ impl Keeper {
         let tidied = self.on_line(move |line| tidy_up(line, keep_for, followed_s, &report.report)).await;
         saved?;
         let has_more_to_do = tidied?;
-        self.shared.change(|state| state.has_new_files |= has_more_to_do);
+        let weight = self.line.as_ref().map(|line| tidy::weight_until_base(&line.index));
+        self.shared.change(|state| {
+            state.has_new_files |= has_more_to_do;
+            state.weight_until_base = weight;
+        });
         self.note_base(head.position.unix_ms).await
     }
 
@@ -170,11 +175,14 @@ impl Keeper {
             return Ok(());
         }
         let name = Name::Base { at: head.position, followed_s };
-        let descriptions = self.shared.state.lock().descriptions.clone();
+        let descriptions = self.descriptions().await?;
         let uploaded = self.on_line(move |line| {
+            // An age rule of a bucket would delete a file that is never renewed. Some stores refuse to overwrite one.
             for (file, content) in &descriptions {
-                if line.store.read_short(file)?.is_none() {
-                    line.store.write_bytes(file, content)?;
+                if let Err(error) = line.store.write_bytes(file, content)
+                    && line.store.read_short(file)?.is_none()
+                {
+                    return Err(error);
                 }
             }
             let bytes = file.stream_position().map_err(ArchiveError::Temporary)?;
@@ -195,6 +203,17 @@ impl Keeper {
         (self.shared.report)(Event::Base { file, keys, unix_ms: head.position.unix_ms });
         self.verified = Some(name);
         Ok(())
+    }
+
+    /// Returns the paths and the contents of the archive's ID file, and of the line's description.
+    async fn descriptions(&self) -> Result<[(String, Vec<u8>); 2], ArchiveError> {
+        let (line, mut about) = self.shared.state.lock().about.clone();
+        // The cluster may have risen to the feature level that gives it an ID.
+        if about.origin.identity.id().is_none() {
+            about.origin.identity = self.shared.client.identity().await?;
+        }
+        let id = self.shared.state.lock().archive_id.clone();
+        Ok([(ID.to_owned(), id), (format!("{line}/{ABOUT}"), opening::encode(&about))])
     }
 
     /// Reports the newest base to the cluster, unless the cluster already knows of a recent or newer backup. This runs

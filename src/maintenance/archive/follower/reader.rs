@@ -1,4 +1,4 @@
-//! The actor that takes the claim, finds the line of its cluster, and adds points to the outbox.
+//! The actor that takes the claim, and adds points to the outbox.
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::claim::{ArchiveClaim, Claimant, HEARTBEAT};
-use super::super::line::{ABOUT, About, Line};
-use super::super::names::{Name, Position, Span};
+use super::super::names::{Name, Span};
 use super::super::store::{Store, offload};
 use super::super::{ArchiveError, lines};
-use super::collector::{Before, Collector, Outcome, clock};
+use super::collector::{Collector, Outcome};
+use super::opening::{self, Cluster, Opened};
 use super::{Event, Head, RETRY, Shared};
 use crate::logic::clerk_error::ClerkError;
 
@@ -29,7 +29,7 @@ const TRUSTED_PAUSE: Duration = Duration::from_secs(3);
 const STALLED: Duration = Duration::from_secs(20);
 
 /// The file with the archive's random ID, which distinguishes archives that have the same path on different machines.
-const ID: &str = "id";
+pub(super) const ID: &str = "id";
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let end = loop {
@@ -60,7 +60,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
 fn is_fatal(error: &ArchiveError) -> bool {
     use ErrorKind::{InvalidInput, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
     match error {
-        ArchiveError::Cluster(ClerkError::PermissionDenied(_)) | ArchiveError::Newer(_) => true,
+        ArchiveError::Cluster(ClerkError::PermissionDenied(_))
+        | ArchiveError::Newer(_)
+        | ArchiveError::Occupied { .. } => true,
         ArchiveError::Store { error, .. } => {
             [InvalidInput, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem]
                 .contains(&error.kind())
@@ -78,13 +80,13 @@ async fn work(shared: &Arc<Shared>) -> Result<(), ArchiveError> {
         claimant = acquire(shared) => claimant?,
     };
     let follow = async {
-        let mut reader = tokio::select! {
+        let Opened { line, loads, collector } = tokio::select! {
             biased;
             () = stopping() => return Ok(()),
-            reader = Reader::open(shared, &claimant) => reader?,
+            opened = opening::open(shared, &claimant) => opened?,
         };
         shared.change(|state| state.is_following = true);
-        reader.follow().await
+        Reader { shared, claimant: &claimant, line, loads, collector }.follow().await
     };
     tokio::select! {
         biased;
@@ -106,7 +108,7 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
             // Any content serves as an ID, so a damaged file merely starts a new line.
             let claimant = Claimant::new(shared.client.clone(), &format!("{:016x}", xxh3_64(&id)));
             shared.change(|state| {
-                state.descriptions.insert(ID.to_owned(), id);
+                state.archive_id = id;
                 state.claimant.insert(claimant).clone()
             })
         }
@@ -167,17 +169,16 @@ async fn keep_claim(shared: &Shared, claimant: &Claimant) {
 
 fn note_progress(shared: &Shared, claim: &mut ArchiveClaim) {
     let state = shared.state.lock();
-    if state.head.as_ref().is_some_and(|head| head.line == claim.line)
-        && let Some(saved_ms) = state.saved_ms()
-    {
-        claim.saved_unix_ms = Some(saved_ms);
-        claim.saved_point = state.uploaded_point.to_string();
+    if state.head.as_ref().is_some_and(|head| head.line == claim.line) {
+        claim.saved_unix_ms = state.saved_ms().or(claim.saved_unix_ms);
     }
 }
 
 /// Waits for the last uploads, and lets another follower begin at once.
 async fn hand_over(shared: &Shared) {
-    let claimant = shared.until(|state| state.outbox.is_empty().then(|| state.claimant.clone())).await;
+    let claimant = shared
+        .until(|state| (state.outbox.is_empty() && state.idle.is_none()).then(|| state.claimant.clone()))
+        .await;
     if let Some(claimant) = claimant {
         let released = claimant.update(|claim| {
             note_progress(shared, claim);
@@ -188,117 +189,21 @@ async fn hand_over(shared: &Shared) {
     }
 }
 
-/// Identifies a cluster's data, and distinguishes it from the data before a restore or a recovery.
-struct Origin {
-    digest: String,
-    about: About,
-    has_keys: bool,
-    is_closed: bool,
-}
-
-impl Origin {
-    async fn read(shared: &Shared) -> Result<Origin, ClerkError> {
-        let map = shared.client.cluster_at(u64::MAX).await?;
-        let loads = shared.client.load_statuses().await?;
-        let attempts = Vec::from_iter(loads.iter().map(|load| load.attempt));
-        let is_restored = map.recovery != 0 || attempts.iter().any(|attempt| *attempt != 0);
-        Ok(Origin {
-            digest: format!("{:016x}", xxh3_64(format!("{} {attempts:?}", map.recovery).as_bytes())),
-            about: About {
-                stores: map.members().map(|(_, member)| member.store).filter(|store| *store != 0).collect(),
-                recovery: map.recovery,
-                cluster: map.cluster,
-                shards: map.shards,
-                is_restored,
-            },
-            has_keys: loads.iter().any(|load| load.has_keys),
-            is_closed: loads.iter().any(|load| load.closed),
-        })
-    }
-}
-
 struct Reader<'a> {
     shared: &'a Shared,
     claimant: &'a Claimant,
     line: String,
-    origin: String,
+    loads: String,
     collector: Collector,
 }
 
-impl<'a> Reader<'a> {
-    /// Continues the line of the cluster, or begins one.
-    async fn open(shared: &'a Shared, claimant: &'a Claimant) -> Result<Reader<'a>, ArchiveError> {
-        let lost_claim = || ClerkError::Unavailable("another follower has taken over".to_owned());
-        let lines = offload(&shared.store, |store| lines::names(&store)).await?;
-        let mut is_reported = false;
-        let (origin, claim, is_known) = loop {
-            let origin = Origin::read(shared).await?;
-            let claim = claimant.own().await?.ok_or_else(lost_claim)?;
-            let is_known = !claim.line.is_empty() && claim.origin == origin.digest;
-            // An empty cluster probably awaits a restore from an old line. A new line would make that restore
-            // ambiguous.
-            if !origin.is_closed && (is_known || origin.has_keys || lines.is_empty()) {
-                break (origin, claim, is_known);
-            }
-            shared.succeed(NAME);
-            if !std::mem::replace(&mut is_reported, true) {
-                (shared.report)(Event::AwaitingData);
-            }
-            sleep(POINT_INTERVAL).await;
-        };
-        let Origin { digest, mut about, .. } = origin;
-        let describe = |line: &str, about: &About| {
-            let file = format!("{line}/{ABOUT}");
-            let content = serde_json::to_vec(about).expect("plain data can be serialized");
-            shared.change(|state| {
-                state.descriptions.retain(|file, _| file == ID);
-                state.descriptions.insert(file.clone(), content.clone());
-            });
-            (file, content)
-        };
-        if is_known {
-            let line = Line::unlisted(shared.store.clone(), claim.line);
-            let (line, before) = offload(&shared.store, move |_| end_of(line)).await?;
-            let last =
-                if let Before::Point(point) = &before { point.position() } else { Position::default() };
-            let looked_ms = claim.saved_unix_ms.filter(|_| claim.saved_point == last.to_string());
-            let collector = Collector::new(&shared.client, before, looked_ms.unwrap_or(0)).await?;
-            if !line.index.names.is_empty() && collector.has_same_history().await? {
-                describe(&line.name, &about);
-                let others = lines.iter().filter(|name| **name != line.name).count();
-                (shared.report)(Event::Following { line: line.place(), is_new: false, others });
-                shared.change(|state| {
-                    state.has_base = line.index.is_restorable();
-                    state.wants_keeper = true;
-                    state.uploaded_ms = 0;
-                    state.uploaded_point = last;
-                });
-                return Ok(Reader { shared, claimant, line: line.name, origin: digest, collector });
-            }
-            // The cluster was rolled back: no operator chose this state, and the old line may hold more data.
-            about.is_restored &= line.index.names.is_empty();
-        }
-        let line = lines::new_name(clock(&shared.client).await?);
-        let (file, about) = describe(&line, &about);
-        offload(&shared.store, move |store| store.write_bytes(&file, &about)).await?;
-        let noted = claimant.update(|claim| {
-            claim.line.clone_from(&line);
-            claim.origin.clone_from(&digest);
-            claim.saved_unix_ms = None;
-        });
-        noted.await?.then_some(()).ok_or_else(lost_claim)?;
-        let place = shared.store.locate(&format!("{line}/"));
-        (shared.report)(Event::Following { line: place, is_new: true, others: lines.len() });
-        shared.change(|state| state.has_base = false);
-        let collector = Collector::new(&shared.client, Before::Nothing, 0).await?;
-        Ok(Reader { shared, claimant, line, origin: digest, collector })
-    }
-
+impl Reader<'_> {
     /// Takes points until the follower stops, or the cluster stops matching the line.
     async fn follow(&mut self) -> Result<(), ArchiveError> {
         let interval = self.shared.settings.interval;
         let pause = interval.min(POINT_INTERVAL);
         let mut flushed: Option<Instant> = None;
+        let mut marked = Instant::now();
         let mut trusted = Some(Instant::now());
         loop {
             let began = Instant::now();
@@ -319,8 +224,20 @@ impl<'a> Reader<'a> {
             if is_due && self.shared.change(|state| (state.outbox.flush(), !state.outbox.is_empty()).1) {
                 flushed = Some(began);
             }
+            if !self.shared.state.lock().outbox.is_empty() {
+                marked = began;
+            } else if is_last || began + pause / 2 >= marked + self.shared.idle_interval() {
+                marked = began;
+                let marker = self.collector.idle_time().map(|span| (self.line.clone(), Name::Idle(span)));
+                self.shared
+                    .change(|state| state.idle = marker.filter(|_| trusted.is_some()).or(state.idle.take()));
+            }
             if is_last && trusted.is_some() {
-                return Ok(());
+                self.shared.change(|state| state.outbox.flush());
+                // The last point may begin a gap, and then needs a base, too.
+                if self.shared.until(|state| state.outbox.is_empty().then_some(state.has_base)).await {
+                    return Ok(());
+                }
             }
             tokio::select! {
                 biased;
@@ -386,21 +303,8 @@ impl<'a> Reader<'a> {
 
     /// Whether the line still belongs to this cluster, and the cluster's history still matches it.
     async fn fits(&self) -> Result<bool, ClerkError> {
-        let origin = Origin::read(self.shared).await?;
-        Ok(origin.digest == self.origin
+        Ok(Cluster::read(self.shared).await?.about.loads == self.loads
             && self.claimant.own().await?.is_some_and(|claim| claim.line == self.line)
             && self.collector.has_same_history().await?)
     }
-}
-
-/// Lists a line, and determines what precedes its next point.
-fn end_of(mut line: Line) -> Result<(Line, Before), ArchiveError> {
-    line.list()?;
-    let last = line.avoiding_damage(|line| line.index.tip.map(|tip| line.verify_changes(tip)).transpose())?;
-    let before = match (last, line.index.names.iter().map(|(name, _)| name.end()).max()) {
-        (Some(point), _) => Before::Point(point),
-        (None, Some(known)) => Before::Gap(known),
-        (None, None) => Before::Nothing,
-    };
-    Ok((line, before))
 }

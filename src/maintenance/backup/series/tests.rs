@@ -7,8 +7,7 @@ const HOUR: u64 = 3600;
 /// A model of a cluster with scheduled backups. It knows the ground truth that the rules have to infer.
 struct World {
     entries: Vec<Entry>,
-    has_unreadable: bool,
-    identity: Identity,
+    taking: Taking,
     totals: Totals,
     /// The clock that names the files.
     date: u64,
@@ -35,8 +34,7 @@ impl World {
     fn new() -> World {
         let mut world = World {
             entries: Vec::new(),
-            has_unreadable: false,
-            identity: Identity::default(),
+            taking: Taking::default(),
             totals: Totals::default(),
             date: 1000 * HOUR,
             next_store: 0,
@@ -60,10 +58,12 @@ impl World {
     }
 
     fn found(&mut self) {
-        self.identity =
-            Identity { stores: (0..3).map(|_| self.new_store()).collect(), ..Identity::default() };
+        let identity = Identity { id: self.new_store(), source: None };
+        let stores = (0..3).map(|_| self.new_store()).collect();
+        self.taking.origin = Origin { identity: identity.clone(), stores, ..Origin::default() };
         self.totals = Totals {
             cluster: "db".to_owned(),
+            identity,
             revisions: vec![0],
             oldest_keys: vec![None],
             ..Totals::default()
@@ -83,14 +83,13 @@ impl World {
     }
 
     fn replace_node(&mut self) {
-        self.identity.former_stores.extend(self.identity.stores.pop_first());
+        self.taking.origin.stores.pop_first();
         let store = self.new_store();
-        self.identity.stores.insert(store);
+        self.taking.origin.stores.insert(store);
     }
 
     fn add(&mut self, has_label: bool) -> String {
         self.date += HOUR;
-        self.identity.age += HOUR;
         // Backups of earlier releases do not show whether a key survived, so losing half counts as losing all.
         let keys = self.totals.permanent_keys;
         if self.saved_keys > 0 && keys <= self.saved_keys / 2 && (self.was_emptied || !has_label) {
@@ -100,8 +99,7 @@ impl World {
         self.was_emptied = false;
         let name = format!("b{}", self.truth.len());
         self.truth.insert(name.clone(), (self.era, self.truth.len()));
-        let label = has_label
-            .then(|| label(&self.entries, self.has_unreadable, &self.identity, &self.totals, self.date));
+        let label = has_label.then(|| label(&self.entries, &self.taking, &self.totals, self.date));
         let totals = Totals { oldest_keys: Vec::new(), ..self.totals.clone() };
         self.entries.push(Entry { name: name.clone(), date: self.date, totals, label });
         name
@@ -278,7 +276,7 @@ fn a_backup_without_a_trailer_does_not_feign_a_fall_of_the_permanent_keys() {
 fn a_stale_backup_that_is_behind_replaces_nothing_newer_and_begins_no_series() {
     let mut world = World::new();
     world.back_up_with(1, &[100, 100]);
-    world.identity.is_stale = true;
+    world.taking.is_stale = true;
     world.totals.revisions[0] -= 1;
     (world.totals.keys, world.totals.permanent_keys) = (1, 1);
     assert_eq!([world.back_up(1), world.back_up(1)], [vec![], vec!["b2"]]);
@@ -297,13 +295,14 @@ fn a_recovery_or_a_rollback_begins_a_series() {
     world.back_up(1);
     world.totals.revisions[0] -= 1;
     assert!(world.back_up(1).is_empty());
-    world.identity.recovery = world.date * 1_000_000;
+    world.totals.identity = world.totals.identity.recovered(world.date, Vec::new());
+    world.taking.origin.identity = world.totals.identity.clone();
     assert!(world.back_up(1).is_empty());
     assert_eq!(world.back_up(1), ["b2"]);
 }
 
 #[test]
-fn the_backups_of_an_earlier_release_are_adopted_only_by_a_cluster_that_is_old_enough() {
+fn backups_without_a_label_are_adopted_only_by_their_cluster() {
     for is_founded_again in [false, true] {
         let mut world = World::new();
         world.set_keys(100);
@@ -321,6 +320,29 @@ fn the_backups_of_an_earlier_release_are_adopted_only_by_a_cluster_that_is_old_e
             assert_eq!((deleted, world.candidates()), (vec!["b0".to_owned()], vec!["b2"]));
         }
     }
+}
+
+#[test]
+fn a_backup_without_an_id_belongs_to_the_cluster_that_has_one_of_its_directories() {
+    for (has_label, replaced, candidates) in [(true, 2, 1), (true, 3, 2), (false, 0, 2)] {
+        let mut world = World::new();
+        world.set_keys(100);
+        world.add(has_label);
+        world.entries[0].totals.identity = Identity::default();
+        (0..replaced).for_each(|_| world.replace_node());
+        world.back_up(1);
+        assert_eq!(world.candidates().len(), candidates, "{has_label} {replaced}");
+    }
+}
+
+#[test]
+fn a_new_cluster_does_not_hide_keys_that_all_had_a_time_to_live() {
+    let mut world = World::new();
+    world.totals.keys = 100;
+    world.back_up(1);
+    world.found();
+    world.back_up(1);
+    assert_eq!(world.candidates(), ["b0", "b1"]);
 }
 
 #[test]
@@ -349,7 +371,7 @@ fn a_clock_that_is_set_back_changes_no_order() {
 #[test]
 fn two_commands_at_the_same_time_choose_one_series() {
     let world = World::new();
-    let [first, second] = [1, 2].map(|date| label(&[], false, &world.identity, &world.totals, date));
+    let [first, second] = [1, 2].map(|date| label(&[], &world.taking, &world.totals, date));
     assert_eq!(first.series, second.series);
 }
 
@@ -399,7 +421,7 @@ fn a_backup_comes_after_those_that_could_not_be_read_when_it_was_taken() {
     world.set_keys(100);
     (0..3).for_each(|_| drop(world.back_up(9)));
     let unreadable = world.entries.split_off(1);
-    world.has_unreadable = true;
+    world.taking.has_unreadable = true;
     world.back_up(9);
     world.entries.extend(unreadable);
     assert_eq!(world.candidates(), ["b3"]);
@@ -413,10 +435,10 @@ fn a_backup_that_was_compared_with_no_other_does_not_hide_a_loss() {
         world.back_up(1);
         let unreadable = std::mem::take(&mut world.entries);
         world.set_keys(0);
-        world.has_unreadable = true;
+        world.taking.has_unreadable = true;
         world.add(has_label);
         world.entries.extend(unreadable);
-        world.has_unreadable = false;
+        world.taking.has_unreadable = false;
         let deleted: Vec<String> = (0..3).flat_map(|_| world.back_up(1)).collect();
         assert!(!deleted.contains(&"b0".to_owned()) && world.candidates().contains(&"b0"), "{deleted:?}");
     }

@@ -96,6 +96,7 @@ fn of_change_of_catalog(change: &CatalogChange) -> Option<String> {
         CatalogChange::Member(MemberChange::Update { id, .. }) => format!("update member {id:x}"),
         CatalogChange::Member(MemberChange::Remove { id }) => format!("remove member {id:x}"),
         CatalogChange::NoteBackup { .. } => "note a verified backup".to_owned(),
+        CatalogChange::NoteSource(_) => "note the source of the data".to_owned(),
         CatalogChange::ClearAlarms => "clear the alarms".to_owned(),
         CatalogChange::AvoidLeader { node, is_avoided: true } => format!("avoid {node} as a leader"),
         CatalogChange::AvoidLeader { node, is_avoided: false } => format!("allow {node} as a leader"),

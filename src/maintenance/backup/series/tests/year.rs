@@ -97,10 +97,10 @@ impl Year {
     }
 
     fn back_up_from_a_lagging_replica(&mut self) {
-        self.world.identity.is_stale = true;
+        self.world.taking.is_stale = true;
         self.world.totals.revisions[0] -= 1;
         self.world.back_up(self.keep);
-        self.world.identity.is_stale = false;
+        self.world.taking.is_stale = false;
         self.world.totals.revisions[0] += 1;
         self.check();
     }
