@@ -54,6 +54,7 @@ pub fn releases_after(commit: &str) -> Vec<PathBuf> {
 pub fn with_archives() -> Vec<PathBuf> {
     let mut later = with_interfaces();
     later.push(project_file("tests/releases/archive-1"));
+    later.push(project_file("tests/releases/archive-2"));
     later
 }
 
