@@ -85,6 +85,12 @@ pub(crate) enum ArchiveError {
          cluster's follower first"
     )]
     Occupied { line: String, cluster: String },
+    /// The active follower writes to `other`, which has the same ID, and is not the same place.
+    #[error(
+        "this archive does not get the changes that another follower saves to {other}, so one is a copy of the other; \
+         to follow into both, delete {id} and start again"
+    )]
+    Copied { id: String, other: String },
 }
 
 /// A file that is missing, truncated or damaged.

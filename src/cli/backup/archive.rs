@@ -158,7 +158,7 @@ pub(super) fn explain_with(
                 tables.map(|table| format!("\n{table}")).collect::<String>()
             ))
         }
-        ArchiveError::Occupied { .. } => refused(error.to_string()),
+        ArchiveError::Occupied { .. } | ArchiveError::Copied { .. } => refused(error.to_string()),
         ArchiveError::InGap(Gap { from_ms, to_ms, cause }) => {
             let ends = [(from_ms, "before"), (to_ms, "after")].into_iter();
             let remedies = ends.filter_map(|(unix_ms, side)| {

@@ -235,7 +235,7 @@ pub(in crate::cli) fn describe(event: Event) -> (String, Value) {
         Event::Following { line, is_new, others } => {
             let mut text = format!("following: {} {line}", if is_new { "began" } else { "continuing" });
             if others > 0 {
-                text += &format!("; --keep-for leaves {} alone", counted(others as u64, "other line"));
+                text += &format!("; it deletes nothing in {}", counted(others as u64, "other line"));
             }
             (text, json!({"event": "following", "line": line, "new": is_new, "other_lines": others}))
         }

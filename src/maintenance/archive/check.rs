@@ -66,6 +66,7 @@ fn damage(line: &Line, named_bases: &BTreeSet<Name>) -> Vec<Damage> {
         Cause::Missing(name) => Some(name),
         Cause::Lost | Cause::Late | Cause::NoBase => None,
     });
+    let holes = holes.chain(index.missing_end().map(Name::Changes));
     let missing = holes.chain(named_bases.iter().filter(is_absent).copied()).map(|name| line.missing(name));
     let mut damage = Vec::from_iter(line.damage().cloned().chain(missing));
     damage.sort_by(|one, other| one.file.cmp(&other.file));

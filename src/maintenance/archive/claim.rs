@@ -36,6 +36,8 @@ pub(crate) struct ArchiveClaim {
     /// The time up to which all changes can be restored, in milliseconds since 1970. It also advances while the cluster
     /// is idle.
     pub saved_unix_ms: Option<u64>,
+    /// The path of the last file of changes. A standby that lacks it has a copy of the archive.
+    pub last_file: String,
     /// The time between two files of changes.
     pub interval_ms: u64,
     /// The *pruning clock*: the total time for which followers have been active. Retention is measured with it, so that
@@ -75,7 +77,7 @@ impl Claimant {
         }
     }
 
-    async fn read(&self) -> Result<(Version, ArchiveClaim), ClerkError> {
+    pub(super) async fn read(&self) -> Result<(Version, ArchiveClaim), ClerkError> {
         let record = self.client.get(self.key.clone()).await?;
         let claim = record.as_ref().and_then(|record| serde_json::from_slice(&record.value).ok());
         Ok((record.map_or(0, |record| record.version), claim.unwrap_or_default()))

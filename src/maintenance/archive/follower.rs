@@ -106,6 +106,8 @@ struct State {
     uploading_since: Option<Instant>,
     /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
+    /// The path of the last uploaded file of changes.
+    last_file: String,
     /// A marker of idle time that awaits its upload, with its line. Its point is uploaded.
     idle: Option<(String, Name)>,
     /// The weight of the further changes with which a base is due, unless the keeper is about to look.

@@ -182,6 +182,15 @@ impl Index {
         Some((self.bases().next()?.at.unix_ms, last.to.unix_ms))
     }
 
+    /// Returns the changes after the last run that a marker of idle time proves to have been saved.
+    pub(crate) fn missing_end(&self) -> Option<Span> {
+        let from = self.runs.last()?.to;
+        self.names.iter().find_map(|(name, _)| match name {
+            Name::Idle(idle) if from.sum < idle.from.sum => Some(Span { from, to: idle.from }),
+            _ => None,
+        })
+    }
+
     /// Whether the last saved change can be restored.
     pub(crate) fn is_restorable(&self) -> bool {
         self.runs.last().is_some_and(|run| !run.bases.is_empty())

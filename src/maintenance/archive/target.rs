@@ -59,15 +59,17 @@ fn latest(line: &Line) -> Result<Cut, ArchiveError> {
     Err(ArchiveError::NoBase)
 }
 
-/// Fails if a damaged file contains changes after the last intact file and before `position`.
+/// Fails if a damaged or missing file contains changes after the last intact file and before `position`.
 fn check_end(line: &Line, position: Position) -> Result<(), ArchiveError> {
     let end = line.index.runs.last().map(|run| run.to).unwrap_or_default();
     let is_beyond = |name: &Name| match name {
         Name::Changes(span) => end < span.to && span.from < position,
         name => end.sum < name.end().sum && name.end() <= position,
     };
-    let beyond = line.damaged.iter().find(|(name, _)| is_beyond(name));
-    beyond.map_or(Ok(()), |(_, damage)| Err(damage.clone().into()))
+    let damaged = line.damaged.iter().find(|(name, _)| is_beyond(name)).map(|(_, damage)| damage.clone());
+    let missing =
+        || line.index.missing_end().map(Name::Changes).filter(is_beyond).map(|name| line.missing(name));
+    damaged.or_else(missing).map_or(Ok(()), |damage| Err(damage.into()))
 }
 
 fn at(line: &Line, unix_ms: u64) -> Result<Cut, ArchiveError> {

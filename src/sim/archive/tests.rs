@@ -1,12 +1,16 @@
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::bucket::{Bucket, Trouble};
 use super::followers::follow;
+use super::reads::{open, read};
+use super::states::State;
 use super::{HOUR_MS, SECOND};
 use crate::logic::kv::op::Lifetime;
-use crate::maintenance::archive::{Settings, claim};
+use crate::maintenance::archive::{ArchiveError, Follower, Settings, Target, check, claim};
 use crate::sim::cluster::{Cluster, ClusterOptions};
 use crate::sim::trace::Who;
 use crate::sim::{Process, simulate};
@@ -98,6 +102,88 @@ fn a_follower_that_cannot_upload_gives_way_only_to_one_that_reaches_the_store() 
         assert!(!bucket.files().iter().any(|file| file.ends_with(".lost")), "{:?}", bucket.files());
         assert_eq!(cluster.watch().violations(), []);
         followers.iter().for_each(Process::remove);
+        cluster.crash_all();
+    });
+}
+
+#[test]
+fn a_standby_ends_if_it_has_a_copy_of_the_archive_and_works_with_a_new_id() {
+    simulate(async || {
+        let cluster = Cluster::start_unobserved(ClusterOptions::new(1, 1));
+        let client = cluster.client_with_deadline("client", 10 * SECOND).await;
+        let (original, copy) = (Bucket::new(1), Bucket::new(2));
+        let ends = Arc::new(Mutex::new(Vec::new()));
+        let followers = [(0, &original), (1, &original), (2, &copy)].map(|(number, bucket)| {
+            let (store, ends) = (bucket.exact(), ends.clone());
+            Process::new(&cluster, number, "the follower", async move |client| {
+                let settings = Settings { interval: SECOND, keep_for: None };
+                let (follower, tree) = Follower::new(client, store.clone(), settings, |_| {});
+                let _tree = tree.start_in(&actix_supervision::Registry::new(0));
+                let end = follower.ended().await;
+                ends.lock().push((number, end));
+            })
+        });
+        let write = async |seconds| {
+            for number in 0..seconds {
+                client.put(format!("key{number}"), "value").await.expect("it is written");
+                sleep(SECOND).await;
+            }
+        };
+        followers[0].start();
+        write(10).await;
+        for file in original.files() {
+            let mut content = Vec::new();
+            original.exact().read(&file).expect("it exists").read_to_end(&mut content).expect("it is read");
+            copy.exact().write(&file, &mut &content[..], content.len() as u64).expect("it is written");
+        }
+        followers[1..].iter().for_each(Process::start);
+        write(20).await;
+        assert!(matches!(ends.lock()[..], [(2, Err(ArchiveError::Copied { .. }))]), "{:?}", ends.lock());
+
+        copy.exact().delete("id").expect("it is deleted");
+        followers[2].start();
+        write(30).await;
+        sleep(5 * SECOND).await;
+        for bucket in [original, copy] {
+            let mut line = open(&bucket.exact()).choose(&Target::Latest).expect("it has a line");
+            let latest = read(&mut line, &Target::Latest).expect("it is rebuilt");
+            assert_eq!(State::of(&latest).records.len(), 30);
+        }
+        assert_eq!(ends.lock().len(), 1);
+        followers.iter().for_each(Process::remove);
+        cluster.crash_all();
+    });
+}
+
+#[test]
+fn the_markers_of_idle_time_show_that_the_last_file_is_missing() {
+    simulate(async || {
+        let cluster = Cluster::start_unobserved(ClusterOptions::new(1, 1));
+        let client = cluster.client_with_deadline("client", 10 * SECOND).await;
+        let bucket = Bucket::new(1);
+        let (store, watch) = (bucket.exact(), cluster.watch().clone());
+        let follower = Process::new(&cluster, 0, "the follower", async move |client| {
+            let settings = Settings { interval: SECOND, keep_for: None };
+            follow(client, store.clone(), settings, watch.clone(), Who::World).await;
+        });
+        follower.start();
+        for value in ["first", "second", "third"] {
+            client.put("key", value).await.expect("it is written");
+            sleep(5 * SECOND).await;
+        }
+        follower.remove();
+        let open_line = || open(&bucket.exact()).choose(&Target::Latest).expect("it has a line");
+        assert_eq!(check(&mut open_line(), &|_, _| {}).expect("it is read").damage, []);
+        let (_, end_ms) = open_line().index.reach_ms().expect("it has a base");
+
+        let last =
+            bucket.files().into_iter().rfind(|file| file.ends_with(".changes")).expect("it has changes");
+        bucket.exact().delete(&last).expect("it is deleted");
+        assert_eq!(check(&mut open_line(), &|_, _| {}).expect("it is read").damage.len(), 1);
+        for target in [Target::Latest, Target::At(end_ms)] {
+            let refusal = read(&mut open_line(), &target).err();
+            assert!(matches!(refusal, Some(ArchiveError::Damaged(_))), "{target:?}: {refusal:?}");
+        }
         cluster.crash_all();
     });
 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::claim::{ArchiveClaim, Claimant, HEARTBEAT};
+use super::super::line::Line;
 use super::super::names::{Name, Span};
 use super::super::store::{Store, offload};
 use super::super::{ArchiveError, lines};
@@ -62,7 +63,8 @@ fn is_fatal(error: &ArchiveError) -> bool {
     match error {
         ArchiveError::Cluster(ClerkError::PermissionDenied(_))
         | ArchiveError::Newer(_)
-        | ArchiveError::Occupied { .. } => true,
+        | ArchiveError::Occupied { .. }
+        | ArchiveError::Copied { .. } => true,
         ArchiveError::Store { error, .. } => {
             [InvalidInput, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem]
                 .contains(&error.kind())
@@ -121,12 +123,45 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
         }
     };
     let probe = async || offload(&shared.store, |store| lines::names(&store)).await.map(drop);
-    match claimant.acquire(&shared.store.locate(""), shared.settings.interval, waits, probe).await {
+    let place = shared.store.locate("");
+    let acquired = tokio::select! {
+        biased;
+        acquired = claimant.acquire(&place, shared.settings.interval, waits, probe) => acquired,
+        error = notice_copy(shared, &claimant) => Err(error),
+    };
+    match acquired {
         Err(ArchiveError::Cluster(ClerkError::Invalid(text))) => Err(ClerkError::Invalid(format!(
             "the cluster does not take the record of the archive, which needs nodes of version 0.8.0 or later: {text}"
         ))
         .into()),
         acquired => acquired.map(|()| claimant),
+    }
+}
+
+/// Returns once the files of the active follower are seen not to arrive here. A copy of an archive has the ID of its
+/// original, so a follower would otherwise stand by forever, while its archive grows old.
+async fn notice_copy(shared: &Shared, claimant: &Claimant) -> ArchiveError {
+    let mut found = String::new();
+    // One listing may miss a file that is being merged.
+    let mut was_missed = false;
+    loop {
+        sleep(3 * shared.store.idle_interval()).await;
+        let Ok((_, claim)) = claimant.read().await else { continue };
+        let name = claim.last_file.strip_prefix(&format!("{}/", claim.line)).and_then(Name::parse);
+        let is_of_other = !claim.follower.is_empty() && claim.follower != claimant.id;
+        let Some(last) = name.filter(|_| is_of_other && claim.last_file != found) else { continue };
+        let has_reached = move |store| {
+            let mut line = Line::unlisted(store, claim.line);
+            line.list().map(|_| line.index.names.iter().any(|(name, _)| name.end() >= last.end()))
+        };
+        match offload(&shared.store, has_reached).await {
+            Ok(true) => (found, was_missed) = (claim.last_file, false),
+            Ok(false) if was_missed => {
+                return ArchiveError::Copied { id: shared.store.locate(ID), other: claim.place };
+            }
+            Ok(false) => was_missed = true,
+            Err(_) => {}
+        }
     }
 }
 
@@ -171,6 +206,7 @@ fn note_progress(shared: &Shared, claim: &mut ArchiveClaim) {
     let state = shared.state.lock();
     if state.head.as_ref().is_some_and(|head| head.line == claim.line) {
         claim.saved_unix_ms = state.saved_ms().or(claim.saved_unix_ms);
+        claim.last_file.clone_from(&state.last_file);
     }
 }
 

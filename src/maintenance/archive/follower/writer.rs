@@ -55,6 +55,7 @@ async fn upload_points(shared: &Shared, upload: Upload) -> Result<(), ArchiveErr
     shared.change(|state| {
         state.outbox.done(&upload);
         state.uploaded_ms = upload.span.to.unix_ms;
+        state.last_file = format!("{}/{}", upload.line, Name::Changes(upload.span));
         state.has_new_files = true;
         state.has_base &= !begins_run;
         let is_base_due = state.weight_until_base.is_some_and(|left| left <= weight);
