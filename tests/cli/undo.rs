@@ -309,7 +309,9 @@ fn bad_input_names_its_remedy_and_changes_nothing() {
     shell.run(
         "for n in {1..6}; do quorate put app/$n 1; done; quorate backup good; quorate del --prefix app/",
     );
-    shell.run("head -c -1 good > cut; { head -c 90 good; printf '\\377'; tail -c +92 good; } > flipped");
+    // A restore ignores the trailer, so the file loses that and the byte before it.
+    shell.run("head -c -$(( $(tail -c 20 good | od -An -tu4 -N4) + 21 )) good > cut");
+    shell.run("{ head -c 90 good; printf '\\377'; tail -c +92 good; } > flipped");
     assert!(shell.run("quorate status").contains("\nhistory: has all changes so far\n"));
     let newest = shell.json("quorate history --shard 1 --limit 1")[0]["revision"].clone();
     shell.run(&format!("quorate compact {newest} --shard 1"));
