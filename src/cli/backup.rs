@@ -1,6 +1,6 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 //!
-//! A backup directory, on a file system or in a bucket (see `medium`), contains dated backups and optionally an
+//! A backup directory, on a file system or in a bucket (see `place`), contains dated backups and optionally an
 //! *archive*: full backups (*bases*) plus all changes between them. A *follower* (`backup --follow`) writes the
 //! archive, which has one *line* for each cluster that has been saved there.
 //!
@@ -8,15 +8,12 @@
 
 pub(super) mod archive;
 mod directory;
-mod files;
 pub(super) mod follow;
 mod housekeeping;
 mod inspection;
 mod latest;
-mod medium;
 mod names;
-#[cfg(feature = "object-store")]
-mod objects;
+mod place;
 mod reading;
 mod revocations;
 mod save;
@@ -52,6 +49,7 @@ use crate::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Liste
 use crate::maintenance::check::{self, Checked};
 use crate::maintenance::import::{self, Stage};
 use crate::maintenance::load::Summary;
+use crate::maintenance::store::{self, ROOT, is_url};
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
 
@@ -107,7 +105,7 @@ pub(super) enum Command {
     /// If the archive in the same directory knows that users, tokens or permissions were revoked later, they stay
     /// revoked, and each user has its newest token or password.
     ///
-    /// The archive that `quorate backup --follow` writes has every state of its periods. The command checks all files
+    /// The archive that `quorate backup --follow` writes has the states of its periods. The command checks all files
     /// that it needs before it writes a key, and builds the state in TMPDIR. A time means its beginning, so
     /// `--at 14:31` lacks a change of 14:31:20.
     ///
@@ -199,10 +197,10 @@ impl Command {
             }
             Self::Backup { file, keep, stale, cluster, .. } => {
                 let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-                let file = medium::without_file_scheme(&file);
+                let file = place::without_file_scheme(&file);
                 if keep.is_none() && file == Path::new("-") {
                     save::to_stdout(consistency, &cluster)
-                } else if keep.is_none() && !medium::is_directory(file) {
+                } else if keep.is_none() && !place::is_directory(file) {
                     save::to_file(file, consistency, &cluster)
                 } else {
                     let keep = keep.map(|keep| keep as usize);
@@ -237,11 +235,10 @@ impl Command {
                 let wanted = if latest { Wanted::Latest } else { Wanted::File };
                 let source = Source::choose(&dir, &wanted, &Range::default(), None, json)?;
                 let path = source.file.as_path();
-                if !latest && medium::is_url(path) && medium::is_directory(path) {
+                if !latest && is_url(path) && place::is_directory(path) {
                     return inspection::run(path, json);
                 }
-                if latest || path == Path::new("-") || medium::is_url(path) || path.is_file() || is_pipe(path)
-                {
+                if latest || path == Path::new("-") || is_url(path) || path.is_file() || is_pipe(path) {
                     return check_file(&source, json).map_err(|failure| source.with_remedy(failure, &dir));
                 }
                 match check(path, json) {
@@ -260,8 +257,8 @@ fn as_directory(path: &Path) -> Result<&Path, Failure> {
 
 /// Like [`as_directory`]. `who_needs` is the start of the error message, such as `"--at needs"`.
 fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Failure> {
-    let path = medium::without_file_scheme(path);
-    let is_named_as_file = !medium::is_directory(path) && path.to_string_lossy().ends_with(names::EXTENSION);
+    let path = place::without_file_scheme(path);
+    let is_named_as_file = !place::is_directory(path) && path.to_string_lossy().ends_with(names::EXTENSION);
     if path == Path::new("-") || path.is_file() || is_named_as_file {
         return Err(Failure::usage(format!("{who_needs} a directory of backups, such as backups/")));
     }
@@ -269,7 +266,7 @@ fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Fai
     let text = path.to_string_lossy();
     if let Some((scheme, _)) = text.split_once(':')
         && !scheme.contains('/')
-        && !medium::is_url(path)
+        && !is_url(path)
         && !path.exists()
     {
         return Err(Failure::usage(format!(
@@ -325,13 +322,13 @@ fn not_a_file(directory: &Path) -> Failure {
 }
 
 fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
-    let path = medium::without_file_scheme(path);
-    let medium = medium::open(path, &Arc::default())?;
-    if medium::is_directory(path) {
+    let path = place::without_file_scheme(path);
+    let store = store::open(path, &Arc::default())?;
+    if place::is_directory(path) {
         return Err(not_a_file(path));
     }
-    if medium::is_url(path) {
-        return medium.read(path, 0).map_err(|error| medium.failure("read", path, &error));
+    if is_url(path) {
+        return store.read(ROOT, 0).map_err(|error| place::failure(&*store, "read", path, &error));
     }
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
 }
@@ -372,8 +369,8 @@ fn as_etcd_snapshot(source: &Source) -> Result<Option<Snapshot<'static>>, Failur
 
 /// Opens a file if it is a snapshot in etcd's format, and checks all of it.
 fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<'static>>, Failure> {
-    let path = medium::without_file_scheme(path);
-    if medium::is_url(path) {
+    let path = place::without_file_scheme(path);
+    if is_url(path) {
         return download_etcd_snapshot(path);
     }
     // Opening a pipe twice would lose its bytes.

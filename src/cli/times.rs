@@ -41,8 +41,9 @@ pub(super) fn parse(text: &str) -> Result<Span, Failure> {
     }
     parse_at(text, now_ms(), &Local).map_err(|why| {
         Failure::usage(format!(
-            "{why}; write a duration before now (15m, 2h, 1d), a time (14:30, 'yesterday 14:30'), or a date and a time \
-             with or without a zone ('2027-01-02 14:30', 2027-01-02T14:30:00Z, 2027-01-02T14:30+01:00)"
+            "{why}; write a duration before now (15m, 2h, 1d), a time (14:30, 'yesterday 14:30'), a date and a time \
+             with or without a zone ('2027-01-02 14:30', 2027-01-02T14:30:00Z, 2027-01-02T14:30+01:00), or seconds \
+             since 1970 (@1798900200)"
         ))
     })
 }

@@ -35,13 +35,13 @@ use thiserror::Error;
 
 pub(crate) use self::changes::{Found, Hole, Lack, SKEW_MS, Walk};
 pub(crate) use self::check::{Checked, check};
-pub(crate) use self::follower::{Event, Follower, Settings};
+pub(crate) use self::follower::{Event, Follower, ID, Settings};
 pub(crate) use self::format::{Block, Change, Point};
 pub(crate) use self::index::{Cause, Gap};
 pub(crate) use self::line::{About, Line};
 pub(crate) use self::lines::{Archive, DIRECTORY};
 pub(crate) use self::rebuild::{Rebuilt, rebuild};
-pub(crate) use self::store::{Listed, Store, offload};
+pub(crate) use self::store::offload;
 pub(crate) use self::target::Target;
 use super::backup::BackupError;
 use crate::logic::clerk_error::ClerkError;

@@ -400,7 +400,7 @@ pub(super) struct Reader<'a> {
     pub(super) keys: u64,
     /// The revisions of the shards so far.
     revisions: Vec<Revision>,
-    /// Those of the trailer, once the backup is read to its end.
+    /// The totals in the trailer, once the backup is read to its end.
     totals: Totals,
     /// The time that is taken off each time to live, and the number of keys that it has ended.
     age_ms: u64,

@@ -2,7 +2,7 @@
 //! to and from etcd, the check and salvage of data directories, and recovery from a lost majority.
 //!
 //! Begin with `backup`. Restores and imports share `load`, which fills an empty shard. `archive` saves every change
-//! between backups, and `undo` reverts selected changes in a running cluster.
+//! between backups, and `undo` reverts selected changes in a running cluster. `store` keeps the files of both.
 
 pub(crate) mod archive;
 pub mod backup;
@@ -18,5 +18,6 @@ pub mod recover;
 mod revisions;
 pub(crate) mod salvage;
 pub(crate) mod spool;
+pub(crate) mod store;
 pub mod takeover;
 pub(crate) mod undo;

@@ -1,14 +1,19 @@
 //! Writes a private file under a temporary name, so that it appears only when it is complete and durable.
 
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use tempfile::TempPath;
 
 use crate::storage::private_file;
 
 /// The extension that is added to the name of a file while it is written.
 pub(crate) const UNFINISHED: &str = "part";
+
+/// The start of a temporary name that only one writer uses.
+pub(super) const UNIQUE: &str = ".unfinished-";
 
 /// A temporary file that is deleted unless it is published.
 pub(crate) struct Unfinished {
@@ -23,6 +28,16 @@ impl Unfinished {
         let temporary = path.with_added_extension(UNFINISHED);
         // Truncating it would keep its permissions.
         let _ = fs::remove_file(&temporary);
+        Self::create_as(temporary, path)
+    }
+
+    /// Like [`create`](Self::create), for a path that several writers may publish at the same time. Each writer gets
+    /// its own temporary name, so the caller must remove the leftovers of killed writers.
+    pub(super) fn create_unique(path: &Path) -> io::Result<Unfinished> {
+        Self::create_as(path.with_file_name(format!("{UNIQUE}{:016x}", fastrand::u64(..))), path)
+    }
+
+    fn create_as(temporary: PathBuf, path: &Path) -> io::Result<Unfinished> {
         let file = private_file().read(true).create_new(true).open(&temporary)?;
         Ok(Unfinished { file, temporary, path: path.to_owned() })
     }
@@ -42,9 +57,16 @@ impl Unfinished {
             return Err(name_is_taken());
         }
         fs::rename(&self.temporary, &self.path)?;
-        // Makes the new name durable. Some directories cannot be read or synced, which is no reason to fail.
-        let _ = File::open(self.path.with_file_name(".")).and_then(|directory| directory.sync_all());
-        Ok(())
+        sync_parent(&self.path)
+    }
+
+    /// Gives the file its name, unless the name exists. Of several writers, exactly one succeeds in that.
+    pub(super) fn publish_first(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        match TempPath::try_from_path(&self.temporary)?.persist_noclobber(&self.path) {
+            Err(taken) if taken.error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            published => published.map_err(io::Error::from).and_then(|()| sync_parent(&self.path)),
+        }
     }
 }
 
@@ -58,5 +80,14 @@ impl Drop for Unfinished {
 
 pub(crate) fn name_is_taken() -> io::Error {
     let text = "another command writes a file of this name at the same time; give each command its own name";
-    io::Error::new(io::ErrorKind::AlreadyExists, text)
+    io::Error::new(ErrorKind::AlreadyExists, text)
+}
+
+/// Makes the name of a file durable. Ignores a directory that cannot be opened or synced, but reports disk errors.
+pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()) {
+        Err(error) if [InvalidInput, PermissionDenied, Unsupported].contains(&error.kind()) => Ok(()),
+        synced => synced,
+    }
 }

@@ -578,6 +578,8 @@ async fn a_second_follower_takes_over_after_a_stop_and_after_a_kill() {
     assert_eq!(operator.run("range --backup b/"), "a\t1\nb\t2\nc\t3\n");
     assert_eq!((operator.lines().len(), old.exists(), recent.exists()), (1, false, true));
     assert_eq!(operator.json("check b/")["lines"][0]["changes"], 3);
+    std::fs::rename(operator.path("b/archive"), operator.path("moved")).expect("it can be renamed");
+    assert_eq!(operator.run("range --backup moved/"), "a\t1\nb\t2\nc\t3\n");
 }
 
 #[tokio::test]

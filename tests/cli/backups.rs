@@ -93,6 +93,8 @@ async fn a_named_backup_replaces_only_an_earlier_backup_of_its_cluster() {
     assert_eq!(operator.read("cluster.toml"), "[cluster]");
     operator.fails("backup list", 2, "--list");
     assert!(!operator.path("list").exists());
+    operator.run("del config");
+    operator.fails("backup db.backup", 1, "the cluster is now empty");
 
     found_again(&mut cluster).await;
     (0..5).for_each(|_| drop(operator.run("put config default")));

@@ -20,7 +20,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("node", &["client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("rsm", &["client", "net", "messages", "encoding", "logic"]),
     ("remote", &["client", "net", "encoding", "logic"]),
-    ("maintenance", &["node", "client", "actors", "net", "storage", "messages", "logic"]),
+    ("maintenance", &["node", "client", "actors", "net", "storage", "mapreduce", "messages", "logic"]),
     ("launcher", &["node", "logic"]),
     (
         "sim",

@@ -1,23 +1,17 @@
 //! Opens the archive in a backup directory, and turns archive errors into messages for the user.
-//!
-//! The archive itself is implemented in `maintenance::archive`. This module provides its `Store`, on a file
-//! system or in a bucket.
+//! The archive itself is implemented in `maintenance::archive`.
 
-#[cfg(feature = "object-store")]
-mod in_bucket;
-mod in_directory;
 pub(super) mod lines;
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use self::in_directory::InDirectory;
 use super::directory::{self, Found};
-use super::medium;
 use crate::cli::text::shell_word;
 use crate::cli::times;
-use crate::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
+use crate::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, ID};
+use crate::maintenance::store::{self, Store, is_url};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 use crate::node::platform::sandbox;
@@ -43,16 +37,16 @@ pub(in crate::cli) fn open(path: &Path) -> Result<Archive, Failure> {
 pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure> {
     let control = Arc::default();
     if let Some(line) = line_of(path) {
-        return Ok(Archive::open(&store_at(path.parent().unwrap_or(path), &control)?, Some(line)));
+        return Ok(Archive::open(&store::open(path.parent().unwrap_or(path), &control)?, Some(line)));
     }
     Ok(match Archive::open(&store(path, &control)?, None) {
         // An unrelated file has the name of the archive's directory.
         Err(ArchiveError::Store { error, .. }) if error.kind() == ErrorKind::NotADirectory => {
             Ok(Archive { lines: Vec::new() })
         }
-        // The user may have named the archive itself.
-        Ok(archive) if archive.lines.is_empty() && path.ends_with(DIRECTORY) => {
-            Archive::open(&store_at(path, &control)?, None)
+        // The user may have named the archive itself, or a copy of it.
+        Ok(archive) if archive.lines.is_empty() && (path.ends_with(DIRECTORY) || path.join(ID).is_file()) => {
+            Archive::open(&store::open(path, &control)?, None)
         }
         opened => opened,
     })
@@ -60,28 +54,18 @@ pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure
 
 /// Like [`find`], for the directory that directly contains the lines.
 pub(super) fn lines_in(root: &Path) -> Result<Result<Archive, ArchiveError>, Failure> {
-    Ok(Archive::open(&store_at(root, &Arc::default())?, None))
+    Ok(Archive::open(&store::open(root, &Arc::default())?, None))
 }
 
 /// Returns the name of the line if `path` is the directory of a line.
 pub(super) fn line_of(path: &Path) -> Option<&str> {
-    let is_bucket = medium::is_url(path) && path.components().count() <= 2;
+    let is_bucket = is_url(path) && path.components().count() <= 2;
     path.file_name()?.to_str().filter(|name| Archive::is_line(name) && !is_bucket)
 }
 
 /// Returns the store for the archive in a backup directory. Cancelling `control` interrupts its operations.
 pub(in crate::cli) fn store(directory: &Path, control: &Arc<Control>) -> Result<Arc<dyn Store>, Failure> {
-    store_at(&directory.join(DIRECTORY), control)
-}
-
-fn store_at(root: &Path, control: &Arc<Control>) -> Result<Arc<dyn Store>, Failure> {
-    if !medium::is_url(root) {
-        return Ok(Arc::new(InDirectory::new(root, control.clone())));
-    }
-    #[cfg(feature = "object-store")]
-    return Ok(Arc::new(in_bucket::InBucket::open(root, control.clone())?));
-    #[cfg(not(feature = "object-store"))]
-    Err(medium::no_buckets())
+    store::open(&directory.join(DIRECTORY), control)
 }
 
 /// Formats a path for a shell.
@@ -107,11 +91,11 @@ pub(super) fn explain_with(
         ArchiveError::Cluster(error) => error.into(),
         ArchiveError::Store { action, file, error } => {
             let code = match error.kind() {
-                ErrorKind::PermissionDenied if medium::is_url(path) => exit::REFUSED,
+                ErrorKind::PermissionDenied if is_url(path) => exit::REFUSED,
                 ErrorKind::InvalidInput | ErrorKind::NotADirectory => exit::USAGE,
                 _ => exit::UNAVAILABLE,
             };
-            let is_of_other_user = error.kind() == ErrorKind::PermissionDenied && !medium::is_url(path);
+            let is_of_other_user = error.kind() == ErrorKind::PermissionDenied && !is_url(path);
             // Do not advise changing the owner of the files: that would lock out a running follower.
             let remedy = if is_of_other_user {
                 "; use the account that runs the follower, which must own all files of the archive"
@@ -145,8 +129,7 @@ pub(super) fn explain_with(
             // The details are optional.
             let others = find(path).ok().and_then(|archive| archive.ok()).filter(|it| it.lines.len() > 1);
             let lines = others.and_then(|archive| lines::table(&archive.lines).ok());
-            let found =
-                medium::open(path, &Arc::default()).and_then(|medium| directory::read(&*medium, path));
+            let found = store::open(path, &Arc::default()).and_then(|store| directory::read(&*store, path));
             let is_later = |found: &Found| found.date.is_some_and(|date| date * 1000 > last_ms);
             let backups = found.ok().filter(|found| found.iter().any(is_later));
             let tables = lines.into_iter().chain(backups.map(|found| directory::table_of(&found, is_later)));

@@ -10,8 +10,7 @@ use std::sync::{Arc, OnceLock};
 use serde_json::{Value, json};
 
 use super::archive::{self, lines, word};
-use super::medium::{self, Medium};
-use super::{names, spared};
+use super::{names, place, spared};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, aligned, counted, printable, shell_word, size_text};
@@ -20,6 +19,7 @@ use crate::maintenance::archive::{ArchiveError, Line};
 use crate::maintenance::backup::falls::Sequel;
 use crate::maintenance::backup::series::{self, Entry, Label, Totals};
 use crate::maintenance::backup::{BackupError, falls, trailer, unix_ms_of};
+use crate::maintenance::store::{self, Store};
 use crate::node::exit::{self, Failure};
 
 /// The number of files that are read at the same time. In a bucket, each takes a round trip.
@@ -39,20 +39,19 @@ pub(super) struct Found {
 
 /// Returns the backups in a directory, sorted by name. A file that cannot be read is no error, unless the store does
 /// not answer for any file.
-pub(super) fn read(medium: &dyn Medium, directory: &Path) -> Result<Vec<Found>, Failure> {
+pub(super) fn read(store: &dyn Store, directory: &Path) -> Result<Vec<Found>, Failure> {
     let progress = Progress::waiting(format!("listing {}", directory.display()));
-    let mut files = medium.list(directory).map_err(|error| medium.failure("list", directory, &error))?;
-    files.retain(|(name, _)| name.ends_with(names::EXTENSION));
+    let files = place::backups(store, directory)?;
     let next = AtomicUsize::new(0);
     // Requests to an unresponsive store are slow to fail, so stop reading after the first such failure.
     let outage = OnceLock::new();
     let describe = |(name, size): &(String, u64)| {
         let path = directory.join(name);
         let described =
-            outage.get().is_none().then(|| trailer::describe(*size, |offset| medium.read(&path, offset)));
+            outage.get().is_none().then(|| trailer::describe(*size, |offset| store.read(name, offset)));
         let (contents, had_outage) = match described {
-            Some(Err(BackupError::Io(_, error))) if medium.is_outage(&error) => {
-                outage.get_or_init(|| medium.failure("read", &path, &error));
+            Some(Err(BackupError::Io(_, error))) if store.is_outage(&error) => {
+                outage.get_or_init(|| place::failure(store, "read", &path, &error));
                 (Err(format!("cannot read it: {error}")), true)
             }
             Some(described) => (described.map_err(|error| error.to_string()), false),
@@ -91,12 +90,12 @@ pub(super) fn entries(found: &[Found]) -> Vec<Entry> {
 }
 
 /// Returns the entry of one backup in a directory, whatever its name is, unless it cannot be read or has no date.
-pub(super) fn entry_of(medium: &dyn Medium, directory: &Path, file: &Path) -> Result<Option<Entry>, Failure> {
-    let files = medium.list(directory).map_err(|error| medium.failure("list", directory, &error))?;
+pub(super) fn entry_of(store: &dyn Store, directory: &Path, file: &Path) -> Result<Option<Entry>, Failure> {
+    let files = store::files(store).map_err(|error| place::failure(store, "list", directory, &error))?;
     let entry = files.into_iter().find(|(name, _)| file.file_name() == Some(name.as_ref())).and_then(
         |(name, size)| {
-            let (totals, label) = trailer::describe(size, |offset| medium.read(file, offset)).ok()?;
-            let date = names::date(&name).or_else(|| Some(unix_ms_of(medium.read(file, 0).ok()?)? / 1000))?;
+            let (totals, label) = trailer::describe(size, |offset| store.read(&name, offset)).ok()?;
+            let date = names::date(&name).or_else(|| Some(unix_ms_of(store.read(&name, 0).ok()?)? / 1000))?;
             Some(Entry { name, date, totals, label })
         },
     );
@@ -107,7 +106,7 @@ pub(super) fn entry_of(medium: &dyn Medium, directory: &Path, file: &Path) -> Re
 pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
     let found = match archive::line_of(directory) {
         Some(_) => Vec::new(),
-        None => read(&*medium::open(directory, &Arc::default())?, directory)?,
+        None => read(&*store::open(directory, &Arc::default())?, directory)?,
     };
     let described = archive::find(directory)?
         .and_then(|archive| archive.lines.iter().map(lines::describe).collect::<Result<Vec<_>, _>>());
@@ -144,8 +143,7 @@ pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
 /// Returns the error for an option that needs an archive where there is none. The message lists the backups that the
 /// user can choose instead.
 pub(super) fn without_archive(directory: &Path, option: &str) -> Failure {
-    let backups = match medium::open(directory, &Arc::default()).and_then(|medium| read(&*medium, directory))
-    {
+    let backups = match store::open(directory, &Arc::default()).and_then(|store| read(&*store, directory)) {
         Ok(found) if found.is_empty() => "It has no backups either; check the path".to_owned(),
         Ok(found) => format!("Name one of its backups instead:\n{}", table_of(&found, |_| true)),
         Err(failure) => return failure,
@@ -272,7 +270,7 @@ impl Latest {
 
 /// Returns the latest backup of a directory. Fails if that is ambiguous, so that the user must choose.
 pub(super) fn latest(directory: &Path, cluster: Option<&ClusterArgs>) -> Result<Latest, Failure> {
-    let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
+    let found = read(&*store::open(directory, &Arc::default())?, directory)?;
     let entries = entries(&found);
     let candidates = series::candidates(&entries);
     let newest = candidates.last().map_or(0, |entry| entry.date);

@@ -4,20 +4,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::directory::{self, Found};
-use super::medium::Medium;
-use super::save::Interruptible;
-use super::spared;
+use super::{place, spared};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{counted, shell_word};
 use crate::maintenance::backup::falls::Fall;
 use crate::maintenance::backup::series::{self, Entry, Pruning};
 use crate::maintenance::backup::{self, BackupError};
+use crate::maintenance::store::{self, Interruptible, Store};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 
 pub(super) struct Housekeeping<'a> {
-    pub medium: &'a dyn Medium,
+    pub store: &'a dyn Store,
     pub control: &'a Control,
     pub cluster: &'a ClusterArgs,
     pub directory: &'a Path,
@@ -88,9 +87,9 @@ impl Housekeeping<'_> {
         warnings.extend(
             directory::unreadable(found).map(|(name, error)| format!("{name} is left as it is: {error}")),
         );
-        let surplus: Vec<PathBuf> =
-            pruning.surplus.iter().map(|entry| self.directory.join(&entry.name)).collect();
-        self.delete(&surplus, warnings).map(|()| Outcome { deleted: surplus, falls: pruning.falls })
+        self.delete(&pruning.surplus, warnings)?;
+        let deleted = pruning.surplus.iter().map(|entry| self.directory.join(&entry.name)).collect();
+        Ok(Outcome { deleted, falls: pruning.falls })
     }
 
     /// Decides what to delete. Verifies each spared backup on which the decision depends.
@@ -107,8 +106,8 @@ impl Housekeeping<'_> {
                 return false;
             }
             let file = self.directory.join(&entry.name);
-            let Err(error) = self.read_back(&file) else { return true };
-            has_outage = matches!(&error, BackupError::Io(_, error) if self.medium.is_outage(error));
+            let Err(error) = self.read_back(&entry.name) else { return true };
+            has_outage = matches!(&error, BackupError::Io(_, error) if self.store.is_outage(error));
             let remedy = match error {
                 BackupError::Damaged(_) => {
                     "; move it to another directory, or --list and --latest still name it"
@@ -130,16 +129,16 @@ impl Housekeeping<'_> {
         Ok(pruning)
     }
 
-    fn read_back(&self, file: &Path) -> Result<(), BackupError> {
-        let _waiting = Progress::waiting(format!("verifying {}", file.display()));
-        let mut stored = self.medium.read(file, 0).map_err(|error| BackupError::Io("read", error))?;
+    fn read_back(&self, name: &str) -> Result<(), BackupError> {
+        let _waiting = Progress::waiting(format!("verifying {}", self.directory.join(name).display()));
+        let mut stored = self.store.read(name, 0).map_err(|error| BackupError::Io("read", error))?;
         backup::verify(Interruptible(&mut *stored, self.control)).map(drop)
     }
 
     /// Fails if the store hides the new backup, so that `--latest` would not find it. Returns whether the directory is
     /// known to have no other file.
     fn check_is_listed(&self, name: &str) -> Result<bool, Failure> {
-        let error = match self.medium.list(self.directory) {
+        let error = match store::files(self.store) {
             Ok(files) if files.iter().any(|(listed, _)| listed == name) => return Ok(files.len() == 1),
             Ok(_) => {
                 let text = "it does not show the new backup; MinIO hides a path that begins with the name of an object";
@@ -149,33 +148,31 @@ impl Housekeeping<'_> {
             // A failed listing does not mean that the backup is hidden.
             Err(_) => return Ok(false),
         };
-        Err(self.after_backup(&self.medium.failure("list", self.directory, &error)))
+        Err(self.after_backup(&place::failure(self.store, "list", self.directory, &error)))
     }
 
-    fn delete(&self, surplus: &[PathBuf], warnings: &mut Vec<String>) -> Result<(), Failure> {
+    fn delete(&self, surplus: &[&Entry], warnings: &mut Vec<String>) -> Result<(), Failure> {
         let progress = Progress::bar("deleting", surplus.len() as u64);
         let mut first_failure = None;
-        let mut keeps_versions = false;
         for (done, old) in (1..).zip(surplus) {
-            match self.medium.delete(old) {
+            match self.store.delete(&old.name) {
                 _ if self.control.is_cancelled() => {
                     let failure = Failure::new(exit::INTERRUPTED, "interrupted while deleting older backups");
                     return Err(self.after_backup(&failure));
                 }
-                Ok(keeps_version) => keeps_versions |= keeps_version,
-                // Another command may have deleted it.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Ok(()) => {}
                 Err(error) => {
-                    first_failure.get_or_insert_with(|| self.medium.failure("delete", old, &error));
+                    let file = self.directory.join(&old.name);
+                    first_failure.get_or_insert_with(|| place::failure(self.store, "delete", &file, &error));
                     // Continue unless the store is down: one undeletable backup must not make the later ones pile up.
-                    if self.medium.is_outage(&error) {
+                    if self.store.is_outage(&error) {
                         break;
                     }
                 }
             }
             progress.set(done, counted(done, "backup"));
         }
-        if keeps_versions {
+        if self.store.keeps_versions() {
             let text = "the bucket has versioning, so deleted backups remain as noncurrent versions, with all their \
                         keys, until a lifecycle rule expires those versions";
             warnings.push(text.to_owned());

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::archive::{self, lines};
-use super::medium::{self, Medium};
-use super::{names, open_etcd_snapshot};
+use super::open_etcd_snapshot;
+use super::place;
 use crate::cli::output;
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, counted, printable, size_text};
 use crate::maintenance::archive::{ArchiveError, Checked, Line, check};
 use crate::maintenance::backup::{self, BackupError};
+use crate::maintenance::store::{self, Store};
 use crate::node::exit::{self, Failure};
 
 /// The result of checking one backup or one line of the archive.
@@ -24,18 +25,17 @@ struct Finding {
 }
 
 pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
-    let medium = medium::open(path, &Arc::default())?;
+    let store = store::open(path, &Arc::default())?;
     let mut files = match archive::line_of(path) {
         Some(_) => Vec::new(),
-        None => medium.list(path).map_err(|error| medium.failure("list", path, &error))?,
+        None => place::backups(&*store, path)?,
     };
-    files.retain(|(name, _)| name.ends_with(names::EXTENSION));
     files.sort();
     let explain = |error| archive::explain(error, path);
     let mut archive = archive::find(path)?.map_err(explain)?;
     let mut backups = Vec::new();
     for (name, _) in files {
-        backups.extend(check_backup(&*medium, &path.join(name))?);
+        backups.extend(check_backup(&*store, &name, &path.join(&name))?);
     }
     let lines: Vec<_> =
         archive.lines.iter_mut().map(check_line).collect::<Result<_, _>>().map_err(explain)?;
@@ -83,18 +83,18 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
 }
 
 /// Returns `None` if `--keep` has deleted the file since the listing.
-fn check_backup(medium: &dyn Medium, file: &Path) -> Result<Option<Finding>, Failure> {
+fn check_backup(store: &dyn Store, name: &str, file: &Path) -> Result<Option<Finding>, Failure> {
     let waiting = Progress::waiting(format!("checking {}", file.display()));
-    let from = medium.read(file, 0).map_err(|error| BackupError::Io("read", error));
+    let from = store.read(name, 0).map_err(|error| BackupError::Io("read", error));
     let surveyed = from.and_then(backup::survey);
     drop(waiting);
     let (keys, problem) = match surveyed {
         Ok(contents) => (Some(contents.keys), None),
         Err(BackupError::Io(_, error)) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(BackupError::Io(_, error))
-            if medium.is_outage(&error) || error.kind() == ErrorKind::PermissionDenied =>
+            if store.is_outage(&error) || error.kind() == ErrorKind::PermissionDenied =>
         {
-            return Err(medium.failure("read", file, &error));
+            return Err(place::failure(store, "read", file, &error));
         }
         Err(error) => match open_etcd_snapshot(file) {
             Ok(Some(_)) => (None, None),

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::archive::{self, lines, word};
 use super::directory::{self, Found, Latest};
-use super::medium;
 use crate::cli::cluster::ClusterArgs;
 use crate::maintenance::archive::{About, ArchiveError, Line, Target};
 use crate::maintenance::backup::series::{self, Entry};
+use crate::maintenance::store;
 use crate::node::exit::{self, Failure};
 
 /// The tolerated clock skew. The date of a backup and the times in an archive come from different clocks.
@@ -66,7 +66,7 @@ pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choic
     let line = archive.choose(&Target::Latest).map_err(explain)?;
     let mut choice = Latest::of_line(path, &line, count);
     let found =
-        if is_line { Vec::new() } else { directory::read(&*medium::open(path, &Arc::default())?, path)? };
+        if is_line { Vec::new() } else { directory::read(&*store::open(path, &Arc::default())?, path)? };
     if found.iter().all(|found| found.date.is_none()) {
         return Ok(Choice::Line(Box::new(line), choice));
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::source::{Source, Wanted};
-use super::{list_dated, medium};
+use super::{list_dated, place};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::revisions::Point;
 use crate::cli::times;
@@ -47,7 +47,11 @@ impl At {
 
     /// Parses the time of `restore --at`.
     pub(super) fn parse_time(text: &str) -> Result<Wanted, Failure> {
-        let revisions = |_| Failure::usage("--at takes a time; for revisions, use --before");
+        let revisions = |_| {
+            Failure::usage(
+                "--at takes a time, such as 14:30, or @SECONDS since 1970; for revisions, use --before",
+            )
+        };
         let wanted = At(text.to_owned()).time().map_err(revisions)?;
         times::parse(text).map(|_| wanted)
     }
@@ -60,7 +64,7 @@ pub(in crate::cli) fn list(
     range: &Range,
     cluster: &ClusterArgs,
 ) -> Result<Spool<Record>, Failure> {
-    let wanted = match (at, medium::is_directory(medium::without_file_scheme(path))) {
+    let wanted = match (at, place::is_directory(place::without_file_scheme(path))) {
         (None, false) => Wanted::File,
         (None, true) => Wanted::Latest,
         (Some(at), true) => at.time()?,

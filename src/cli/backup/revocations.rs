@@ -4,9 +4,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Source, archive, directory, latest, medium, print_warnings};
+use super::{Source, archive, directory, latest, print_warnings};
 use crate::logic::access::Roster;
 use crate::maintenance::archive::{ArchiveError, Line};
+use crate::maintenance::store;
 use crate::node::exit::Failure;
 
 /// Returns the last users of each line that continues the source, the oldest first.
@@ -59,8 +60,8 @@ fn line_after_backup(file: &Path, directory: &Path, lines: &[Line]) -> Result<Op
     if lines.is_empty() {
         return Ok(None);
     }
-    let medium = medium::open(directory, &Arc::default())?;
-    let Some(backup) = directory::entry_of(&*medium, directory, file)? else { return Ok(None) };
+    let store = store::open(directory, &Arc::default())?;
+    let Some(backup) = directory::entry_of(&*store, directory, file)? else { return Ok(None) };
     for (position, line) in lines.iter().enumerate() {
         if latest::continues(line, &backup).map_err(|error| archive::explain(error, directory))? {
             return Ok(Some(position));

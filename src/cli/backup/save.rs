@@ -10,8 +10,7 @@ use serde_json::json;
 
 use super::directory::Found;
 use super::housekeeping::{Housekeeping, Outcome};
-use super::medium::{self, Medium};
-use super::{contents, directory, names, spared, warn};
+use super::{contents, directory, names, place, spared, warn};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress::Progress;
@@ -22,6 +21,8 @@ use crate::maintenance::backup::series::{self, Entry, Label, Taking, Totals};
 use crate::maintenance::backup::{self, BackupError, MAX_ATTEMPTS, Target, record, trailer};
 use crate::maintenance::load::Summary;
 use crate::maintenance::origin::Origin;
+use crate::maintenance::publish::name_is_taken;
+use crate::maintenance::store::{self, Interruptible, ROOT, Store, is_url};
 use crate::mapreduce::task::Control;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
@@ -55,19 +56,20 @@ pub(super) fn to_file(file: &Path, consistency: Consistency, cluster: &ClusterAr
         )));
     }
     let control = Arc::default();
-    let medium = medium::open(file, &control)?;
-    let earlier_size = medium.check_name(file)?;
+    let store = store::open(file, &control)?;
+    let earlier_size = store.check_file().map_err(|error| place::cannot_create(&*store, file, &error))?;
     // An empty file has nothing to lose, and `mktemp` makes one.
     let earlier =
-        earlier_size.filter(|size| *size > 0).map(|size| describe(&*medium, file, size)).transpose()?;
+        earlier_size.filter(|size| *size > 0).map(|size| describe(&*store, file, size)).transpose()?;
     let place = BackupLocation::Named { earlier: earlier.as_ref() };
-    let run = Run { medium: &*medium, control, file, date: SystemTime::now(), place };
+    let run = Run { store: &*store, control, name: ROOT, file, date: SystemTime::now(), place };
     let saved = run.execute(consistency, cluster)?;
-    let Saved { summary, .. } = saved.ok_or_else(|| run.failure(medium::name_is_taken()))?;
+    let Saved { summary, .. } =
+        saved.ok_or_else(|| run.failure(BackupError::Io("write", name_is_taken())))?;
     warn(&summary);
     let mut text = format!("saved {} to {}", contents(&summary), file.display());
     let mut value = to_json(&summary, file);
-    if earlier_size.is_some() && medium::is_url(file) {
+    if earlier_size.is_some() && is_url(file) {
         text += "\nreplaced the earlier object of that name; to keep each backup, end the URL with a slash";
         value["replaced"] = json!(true);
     }
@@ -75,10 +77,10 @@ pub(super) fn to_file(file: &Path, consistency: Consistency, cluster: &ClusterAr
 }
 
 /// Returns the totals of the backup that a new one would replace. Fails if the file is something else.
-fn describe(medium: &dyn Medium, file: &Path, size: u64) -> Result<Totals, Failure> {
-    match trailer::describe(size, |offset| medium.read(file, offset)) {
+fn describe(store: &dyn Store, file: &Path, size: u64) -> Result<Totals, Failure> {
+    match trailer::describe(size, |offset| store.read(ROOT, offset)) {
         Ok((totals, _)) => Ok(totals),
-        Err(BackupError::Io(action, error)) => Err(medium.failure(action, file, &error)),
+        Err(BackupError::Io(action, error)) => Err(place::failure(store, action, file, &error)),
         Err(_) => Err(Failure::new(
             exit::REFUSED,
             format!(
@@ -96,12 +98,12 @@ pub(super) fn to_directory(
     cluster: &ClusterArgs,
 ) -> Result<u8, Failure> {
     let control: Arc<Control> = Arc::default();
-    let medium = medium::open(path, &control)?;
-    let _lock = medium.claim(path)?;
+    let store = store::open(path, &control)?;
+    let _lock = place::claim(&*store, path)?;
     let mut date = 0;
     for _ in 0..MAX_NAMES {
         // The earlier backups are needed only for deleting, so a failure to read them does not stop the new one.
-        let found = match directory::read(&*medium, path) {
+        let found = match directory::read(&*store, path) {
             // Some servers would create a mistyped bucket at the first write.
             Err(failure) if failure.code == exit::USAGE => return Err(failure),
             found => found,
@@ -114,11 +116,12 @@ pub(super) fn to_directory(
         let has_unreadable = directory::unreadable(earlier).next().is_some();
         let place = BackupLocation::Dated { others: found.is_ok().then_some(&entries), has_unreadable };
         let time = UNIX_EPOCH + Duration::from_secs(date);
-        let run = Run { medium: &*medium, control: control.clone(), file: &file, date: time, place };
+        let run =
+            Run { store: &*store, control: control.clone(), name: &name, file: &file, date: time, place };
         let Some(Saved { summary, totals, label }) = run.execute(consistency, cluster)? else { continue };
         entries.push(Entry { name, date, totals, label });
         let housekeeping =
-            Housekeeping { medium: &*medium, control: &control, cluster, directory: path, file: &file, keep };
+            Housekeeping { store: &*store, control: &control, cluster, directory: path, file: &file, keep };
         let mut summary = summary;
         let outcome = housekeeping.run(&found, &entries, &mut summary.warnings);
         warn(&summary);
@@ -157,9 +160,11 @@ fn to_json(summary: &Summary, file: &Path) -> serde_json::Value {
 
 /// A backup to a file or object, which is verified by reading it back.
 struct Run<'a> {
-    medium: &'a dyn Medium,
+    store: &'a dyn Store,
     /// Cancelled by a signal, which interrupts the work that blocks the thread.
     control: Arc<Control>,
+    /// The path of `file` in the store.
+    name: &'a str,
     file: &'a Path,
     date: SystemTime,
     place: BackupLocation<'a>,
@@ -205,9 +210,10 @@ impl Run<'_> {
 
     async fn save(&self, client: &Client) -> Result<Option<Saved>, Failure> {
         for attempt in 1.. {
-            let (mut out, draft) = self
-                .medium
-                .create(self.file, matches!(self.place, BackupLocation::Named { earlier: Some(_) }))?;
+            let has_earlier = matches!(self.place, BackupLocation::Named { earlier: Some(_) });
+            let created = self.store.create(self.name, has_earlier);
+            let (mut out, draft) =
+                created.map_err(|error| place::cannot_create(self.store, self.file, &error))?;
             let progress = Progress::bar("saving", 0);
             let has_keys = Cell::new(false);
             let report = |keys: u64, all: u64| {
@@ -234,16 +240,19 @@ impl Run<'_> {
         unreachable!("the last attempt returns")
     }
 
-    /// Refuses to replace what may be the only backup of a cluster that was lost.
+    /// Refuses to replace what may be the only backup of a lost cluster, or of deleted keys.
     fn check_replacement(&self, totals: &Totals) -> Result<(), Failure> {
         let BackupLocation::Named { earlier: Some(earlier) } = self.place else { return Ok(()) };
-        if earlier.keys == 0 || totals.is_later_than(earlier) {
+        let why = if earlier.keys > 0 && !totals.is_later_than(earlier) {
+            " of another cluster, or from before this one was founded again"
+        } else if earlier.permanent_keys > 0 && totals.keys == 0 {
+            ", and the cluster is now empty"
+        } else {
             return Ok(());
-        }
+        };
         let text = format!(
-            "{0} is a backup with {1} of another cluster, or from before this one was founded again, so it was not \
-             replaced; restore it if this cluster lacks data. To back up nevertheless, remove it, or name a \
-             directory, such as {0}-backups/",
+            "{0} is a backup with {1}{why}, so it was not replaced; restore it if this cluster lacks data. To back up \
+             nevertheless, remove it, or name a directory, such as {0}-backups/",
             self.file.display(),
             counted(earlier.keys, "key"),
         );
@@ -273,7 +282,7 @@ impl Run<'_> {
 
     fn failure(&self, error: BackupError) -> Failure {
         match error {
-            BackupError::Io(action, error) => self.medium.failure(action, self.file, &error),
+            BackupError::Io(action, error) => place::failure(self.store, action, self.file, &error),
             BackupError::Damaged(why) => Failure::damaged(format!(
                 "{} is damaged when it is read back: {why}; check its storage. No earlier backup was deleted",
                 self.file.display(),
@@ -295,12 +304,4 @@ fn cancel_at_signal(control: Arc<Control>) -> Result<(), Failure> {
         });
     };
     std::thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop).map_err(failed)
-}
-
-pub(super) struct Interruptible<'a>(pub &'a mut dyn Read, pub &'a Control);
-
-impl Read for Interruptible<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.1.is_cancelled() { Err(io::Error::other("interrupted")) } else { self.0.read(buffer) }
-    }
 }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::archive::{self, word};
 use super::directory::{self, Latest};
 use super::latest::{self, Choice};
-use super::{medium, open_backup, print_warnings};
+use super::{open_backup, place, print_warnings};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::note;
 use crate::cli::progress::Progress;
@@ -57,7 +57,7 @@ impl Source {
         json: bool,
     ) -> Result<Source, Failure> {
         let source = match wanted {
-            Wanted::File => return Ok(Source::of_file(medium::without_file_scheme(path).to_owned(), None)),
+            Wanted::File => return Ok(Source::of_file(place::without_file_scheme(path).to_owned(), None)),
             Wanted::Latest => {
                 let path = super::as_directory(path)?;
                 match latest::choose(path, cluster)? {

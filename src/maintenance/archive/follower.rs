@@ -25,15 +25,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::outbox::Outbox;
+pub(crate) use self::reader::ID;
 use super::ArchiveError;
 use super::claim::Claimant;
 use super::format::ShardPoint;
 use super::line::About;
 use super::names::{Name, Position};
-use super::store::Store;
 use crate::client::Client;
 use crate::logic::access::Roster;
 use crate::maintenance::backup::LeaseTable;
+use crate::maintenance::store::Store;
 use crate::net::wait::wait_until;
 
 /// The pause after a failure.

@@ -105,6 +105,7 @@ impl Index {
                 index.add_idle_time(*span);
             }
         }
+        assert!(index.runs.is_sorted_by_key(|run| run.from), "lookups search the runs by position");
         Index { names, ..index }
     }
 

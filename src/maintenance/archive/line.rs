@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::format::{Block, Decoder, Point};
 use super::index::{ChangesFile, Index};
 use super::names::Name;
-use super::store::Store;
 use super::{ArchiveError, Damage};
 use crate::maintenance::backup::{self, BackupError};
 use crate::maintenance::origin::Origin;
+use crate::maintenance::store::Store;
 
 /// The file that has the [`About`] of a line.
 pub(super) const ABOUT: &str = "about.json";
@@ -152,7 +152,7 @@ impl Line {
     }
 
     pub(super) fn open(&self, name: Name) -> Result<Box<dyn Read>, ArchiveError> {
-        let from = self.store.read(&self.path(name));
+        let from = self.store.read(&self.path(name), 0);
         Ok(Box::new(BufReader::new(
             from.map_err(|error| self.unreadable(name, BackupError::Io("read", error)))?,
         )))

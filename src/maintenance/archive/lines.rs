@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use super::line::{About, Line};
-use super::store::Store;
 use super::{ArchiveError, Target, target};
 use crate::logic::kv::op::Revision;
 use crate::maintenance::origin::Origin;
+use crate::maintenance::store::Store;
 
 /// The name of the archive within a directory of backups.
 pub(crate) const DIRECTORY: &str = "archive";
@@ -106,12 +106,12 @@ impl Archive {
         self.lines.extend(newest);
     }
 
-    /// Returns the place of the last line that began up to this time, or else that of the first.
+    /// Returns the index of the last line that had begun by `unix_ms`, or 0 if none had.
     fn place_at(&self, unix_ms: u64) -> usize {
         self.lines.iter().take_while(|line| began_ms(line) <= unix_ms).count().saturating_sub(1)
     }
 
-    /// Whether an earlier line goes on after the line at this place has begun.
+    /// Whether an earlier line continues past the start of the line at index `place`.
     fn overlaps(&self, place: usize) -> bool {
         let mut runs = self.lines[..place].iter().flat_map(|line| &line.index.runs);
         runs.any(|run| run.to.unix_ms > began_ms(&self.lines[place]))

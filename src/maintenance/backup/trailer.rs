@@ -131,6 +131,13 @@ mod tests {
     }
 
     #[test]
+    fn each_trailer_is_read_as_it_was_written() {
+        seeds::values::check_round_trips(500, |(totals, label): &(Totals, Option<Label>)| {
+            trailer(&encode(totals, label.as_ref())).map(|read| (read.totals, read.label)).ok_or("no trailer")
+        });
+    }
+
+    #[test]
     fn a_trailer_is_ignored_by_a_restore_and_never_misread() {
         let totals = Totals { cluster: "db".to_owned(), revisions: vec![7], ..Totals::default() };
         let label = Label { stores: [1, u64::MAX].into(), series: 5, sequence: 2, ..Label::default() };

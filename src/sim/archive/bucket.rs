@@ -13,7 +13,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::maintenance::archive::{Listed, Store};
+use crate::maintenance::store::{Listed, Store};
 
 /// The maximum duration of a listing. A listing may or may not show concurrent writes and deletions.
 const LISTING: Duration = Duration::from_millis(500);
@@ -178,10 +178,12 @@ impl Store for Connection {
         Ok(listed)
     }
 
-    fn read(&self, file: &str) -> io::Result<Box<dyn Read>> {
+    fn read(&self, file: &str, offset: u64) -> io::Result<Box<dyn Read>> {
         let mut state = self.bucket.0.lock();
         state.admit(self.client)?;
-        Ok(Box::new(Cursor::new(state.files.get(file).cloned().ok_or(io::ErrorKind::NotFound)?)))
+        Ok(Box::new(Cursor::new(
+            state.files.get(file).ok_or(io::ErrorKind::NotFound)?.slice(offset as usize..),
+        )))
     }
 
     fn write(&self, file: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()> {

@@ -16,8 +16,9 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, Range, Revision};
 use crate::maintenance::archive::{
-    Archive, ArchiveError, Block, Cause, Line, Rebuilt, Store, Target, check, claim, rebuild,
+    Archive, ArchiveError, Block, Cause, Line, Rebuilt, Target, check, claim, rebuild,
 };
+use crate::maintenance::store::Store;
 use crate::sim::oracle::without_ttls;
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
 
@@ -315,7 +316,7 @@ impl Run {
             sleep(SECOND / 5).await;
             self.note_ended_leases();
             // A dummy request, so that the next listing is up to date.
-            let _ = store.read("id");
+            let _ = store.read("id", 0);
             for line in open(&store).lines {
                 let Some(start) = line.index.start else { continue };
                 if *first_starts.entry(line.name).or_insert(start) == start {

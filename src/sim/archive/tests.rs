@@ -133,7 +133,12 @@ fn a_standby_ends_if_it_has_a_copy_of_the_archive_and_works_with_a_new_id() {
         write(10).await;
         for file in original.files() {
             let mut content = Vec::new();
-            original.exact().read(&file).expect("it exists").read_to_end(&mut content).expect("it is read");
+            original
+                .exact()
+                .read(&file, 0)
+                .expect("it exists")
+                .read_to_end(&mut content)
+                .expect("it is read");
             copy.exact().write(&file, &mut &content[..], content.len() as u64).expect("it is written");
         }
         followers[1..].iter().for_each(Process::start);

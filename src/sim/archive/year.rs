@@ -16,8 +16,9 @@ use super::states::State;
 use super::{HOUR_MS, SECOND};
 use crate::client::Client;
 use crate::logic::kv::op::Op;
-use crate::maintenance::archive::{ArchiveError, Follower, Rebuilt, Settings, Store, Target};
+use crate::maintenance::archive::{ArchiveError, Follower, Rebuilt, Settings, Target};
 use crate::maintenance::origin::Origin;
+use crate::maintenance::store::Store;
 use crate::maintenance::undo::{Archived, Pattern, Selection, Writer};
 use crate::sim::cluster::{Cluster, ClusterOptions};
 use crate::sim::{Process, simulate};
@@ -225,7 +226,10 @@ impl Year {
         let Some(copy) = self.copy.take() else {
             let content = |file: String| {
                 let mut bytes = Vec::new();
-                self.store.read(&file).and_then(|mut from| from.read_to_end(&mut bytes)).expect("it is read");
+                self.store
+                    .read(&file, 0)
+                    .and_then(|mut from| from.read_to_end(&mut bytes))
+                    .expect("it is read");
                 (file, bytes)
             };
             self.copy = Some(self.bucket.files().into_iter().map(content).collect());

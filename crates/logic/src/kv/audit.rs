@@ -126,7 +126,7 @@ impl Filling<'_> {
 }
 
 impl Frozen {
-    /// Returns a page of changes, if this copy has those of the highest revision.
+    /// Returns a page of changes, if this copy still contains the changes of the highest requested revision.
     pub(crate) fn audit(&self, request: &Audit) -> Option<Outcome> {
         let source = self.source();
         let revision = source.history.journal().revision();

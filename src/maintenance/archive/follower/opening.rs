@@ -8,12 +8,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::claim::{ArchiveClaim, Claimant};
 use super::super::line::{ABOUT, About, Line};
-use super::super::store::{Store, offload};
+use super::super::store::offload;
 use super::super::{Archive, ArchiveError, LATENESS, lines};
 use super::collector::{Before, Collector, clock};
 use super::{Event, Shared, reader};
 use crate::logic::clerk_error::ClerkError;
 use crate::maintenance::origin::Origin;
+use crate::maintenance::store::Store;
 
 /// The time between two looks at a cluster that has no data yet, or at the lines of other clusters.
 const PAUSE: Duration = Duration::from_secs(1);

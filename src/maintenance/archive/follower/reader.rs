@@ -11,12 +11,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::claim::{ArchiveClaim, Claimant, HEARTBEAT};
 use super::super::line::Line;
 use super::super::names::{Name, Span};
-use super::super::store::{Store, offload};
+use super::super::store::offload;
 use super::super::{ArchiveError, lines};
 use super::collector::{Collector, Outcome};
 use super::opening::{self, Cluster, Opened};
 use super::{Event, Head, RETRY, Shared};
 use crate::logic::clerk_error::ClerkError;
+use crate::maintenance::store::Store;
 
 pub(super) const NAME: &str = "reader";
 
@@ -30,7 +31,7 @@ const TRUSTED_PAUSE: Duration = Duration::from_secs(3);
 const STALLED: Duration = Duration::from_secs(20);
 
 /// The file with the archive's random ID, which distinguishes archives that have the same path on different machines.
-pub(super) const ID: &str = "id";
+pub(crate) const ID: &str = "id";
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let end = loop {

@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::super::index::ChangesFile;
 use super::super::names::Name;
-use super::super::store::{Store, offload};
+use super::super::store::offload;
 use super::super::{ArchiveError, tidy};
 use super::outbox::Upload;
 use super::{Event, RETRY, Shared};
+use crate::maintenance::store::Store;
 
 pub(super) const NAME: &str = "writer";
 

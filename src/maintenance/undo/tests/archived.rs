@@ -8,7 +8,8 @@ use actix_supervision::Registry;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::maintenance::archive::{Archive, Follower, Listed, Settings, Store, Target};
+use crate::maintenance::archive::{Archive, Follower, Settings, Target};
+use crate::maintenance::store::{Listed, Store};
 
 #[derive(Default)]
 struct Memory(Mutex<BTreeMap<String, Bytes>>);
@@ -23,8 +24,10 @@ impl Store for Memory {
         Ok(self.0.lock().iter().filter_map(entry).collect())
     }
 
-    fn read(&self, file: &str) -> io::Result<Box<dyn Read>> {
-        Ok(Box::new(Cursor::new(self.0.lock().get(file).cloned().ok_or(io::ErrorKind::NotFound)?)))
+    fn read(&self, file: &str, offset: u64) -> io::Result<Box<dyn Read>> {
+        Ok(Box::new(Cursor::new(
+            self.0.lock().get(file).ok_or(io::ErrorKind::NotFound)?.slice(offset as usize..),
+        )))
     }
 
     fn write(&self, file: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {

@@ -28,14 +28,24 @@ fn each_item_of_a_snapshot_is_read_as_it_was_written() {
     check_as_array::<(Option<String>, ClientName)>();
 }
 
+fn check_with_names<T: Serialize + DeserializeOwned + Debug>() {
+    check_round_trips(500, |value: &T| {
+        from_slice(&rmp_serde::to_vec_named(value).expect("it can be written"))
+    });
+    check_round_trips(500, |value: &T| serde_json::from_value(serde_json::json!(value)));
+}
+
+/// The catalog, the status and the files of backups all store an identity with the names of its fields.
+#[test]
+fn an_identity_survives_the_formats_with_names() {
+    check_with_names::<crate::cluster::Identity>();
+}
+
 #[test]
 fn several_optional_fields_survive_each_format() {
     fn check<T: Serialize + DeserializeOwned + Debug>() {
         check_as_array::<T>();
-        check_round_trips(500, |value: &T| {
-            from_slice(&rmp_serde::to_vec_named(value).expect("it can be written"))
-        });
-        check_round_trips(500, |value: &T| serde_json::from_value(serde_json::json!(value)));
+        check_with_names::<T>();
     }
     check::<Range>();
     check::<Changes>();

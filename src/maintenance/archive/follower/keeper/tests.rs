@@ -14,12 +14,13 @@ use proptest::prelude::*;
 
 use super::super::super::format::{Block, Change, FORMAT, Point, ShardPoint};
 use super::super::super::names::{Name, Position, Span};
-use super::super::super::{Archive, Line, Listed, Rebuilt, Store, Target, check, rebuild, tidy};
+use super::super::super::{Archive, Line, Rebuilt, Target, check, rebuild, tidy};
 use super::tidy_up;
 use crate::logic::access::Roster;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, Label, Range, Record, Revision};
 use crate::maintenance::backup::Reader;
+use crate::maintenance::store::{Listed, Store};
 use crate::messages::backup::{Part, head};
 
 const HOUR_S: u64 = 3600;
@@ -66,9 +67,11 @@ impl Store for Memory {
         Ok(files.iter().map(entry).collect())
     }
 
-    fn read(&self, file: &str) -> io::Result<Box<dyn Read>> {
+    fn read(&self, file: &str, offset: u64) -> io::Result<Box<dyn Read>> {
         self.count(1)?;
-        Ok(Box::new(Cursor::new(self.files.lock().get(file).cloned().ok_or(io::ErrorKind::NotFound)?)))
+        Ok(Box::new(Cursor::new(
+            self.files.lock().get(file).ok_or(io::ErrorKind::NotFound)?.slice(offset as usize..),
+        )))
     }
 
     fn write(&self, file: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {
