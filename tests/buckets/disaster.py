@@ -200,7 +200,8 @@ def restore_drawn_times(user: User, bank: Bank, draw: random.Random, promised_ms
     restored = 0
     for unix_ms in drawn + edges:
         try:
-            state = clusters.restore("--at", time_text(unix_ms))
+            # By default, a user who was removed later stays removed.
+            state = clusters.restore("--at", time_text(unix_ms), "--old-users")
             if state:
                 bank.check(state, unix_ms - OLDEST_MS, unix_ms + ROUNDING_MS)
                 restored += unix_ms in drawn
