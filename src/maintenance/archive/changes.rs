@@ -245,7 +245,7 @@ impl Walk {
                 }
                 // Buffer the changes, so that none is yielded before the whole point has been verified.
                 let mut changes = Vec::new();
-                while let Some(block) = points.block_for(&self.prefix)? {
+                while let Some(block) = points.block_for(Some(&self.prefix))? {
                     let Block::Changes(shard, all) = block else { continue };
                     let at = shard.0 as usize - 1;
                     let new = self.reached[at] + 1..=self.limits.get(at).copied().unwrap_or(Revision::MAX);

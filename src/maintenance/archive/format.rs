@@ -200,13 +200,15 @@ impl<R: Read> Decoder<R> {
         Ok(Some(point))
     }
 
-    /// Returns the next block of the last point, except for changes among which no key can have this prefix.
-    pub(super) fn block(&mut self, prefix: &[u8]) -> Result<Option<Block>, BackupError> {
+    /// Returns the next block of the last point, except for changes among which no key can have this prefix. Without
+    /// a prefix, all changes are skipped.
+    pub(super) fn block(&mut self, prefix: Option<&[u8]>) -> Result<Option<Block>, BackupError> {
         let block = loop {
             let Some(body) = self.next_body()? else { return Ok(None) };
             let encoded = expand(&body)?;
             // Keys are encoded as they are, and a search is far quicker than decoding.
-            if !encoded.starts_with(OF_CHANGES) || memchr::memmem::find(&encoded, prefix).is_some() {
+            let is_found = |prefix| memchr::memmem::find(&encoded, prefix).is_some();
+            if !encoded.starts_with(OF_CHANGES) || prefix.is_some_and(is_found) {
                 break decode(&encoded)?;
             }
         };
@@ -247,7 +249,7 @@ mod tests {
         let mut decoder = Decoder::new(bytes, span)?;
         let mut blocks = 0;
         while decoder.point()?.is_some() {
-            while decoder.block(&[])?.is_some() {
+            while decoder.block(Some(&[]))?.is_some() {
                 blocks += 1;
             }
         }
@@ -272,16 +274,18 @@ mod tests {
             file.extend(Block::Changes(ShardId(1), vec![change]).encode());
         }
         file.extend(Block::AllLeasesEnded.encode());
-        for (start, end, expected) in
-            [("", "", 3), ("web/", "web0", 2), ("app/a", "app/a\0", 2), ("db", "db\0", 1)]
-        {
+        let count = |prefix: Option<&[u8]>| {
             let span = Span { from: Position::new([1], 0), to: Position::new([2], 1) };
             let mut decoder = Decoder::new(&file[..], span).expect("it begins well");
             decoder.point().expect("it is whole");
-            let prefix = common_prefix(&start.into(), end.as_bytes());
-            let blocks = std::iter::from_fn(|| decoder.block(&prefix).expect("it is whole"));
-            assert_eq!(blocks.count(), expected, "{start}");
+            std::iter::from_fn(|| decoder.block(prefix).expect("it is whole")).count()
+        };
+        for (start, end, expected) in
+            [("", "", 3), ("web/", "web0", 2), ("app/a", "app/a\0", 2), ("db", "db\0", 1)]
+        {
+            assert_eq!(count(Some(&common_prefix(&start.into(), end.as_bytes()))), expected, "{start}");
         }
+        assert_eq!(count(None), 1, "only the leases remain");
     }
 
     #[test]

@@ -201,11 +201,12 @@ impl Points<'_> {
 
     /// Returns the next block of the current point.
     pub(crate) fn block(&mut self) -> Result<Option<Block>, ArchiveError> {
-        self.block_for(&[])
+        self.block_for(Some(&[]))
     }
 
-    /// Like [`block`](Self::block), but skips blocks of changes in which no key has this prefix.
-    pub(crate) fn block_for(&mut self, prefix: &[u8]) -> Result<Option<Block>, ArchiveError> {
+    /// Like [`block`](Self::block), but skips blocks of changes in which no key has this prefix, or all of them
+    /// without a prefix.
+    pub(crate) fn block_for(&mut self, prefix: Option<&[u8]>) -> Result<Option<Block>, ArchiveError> {
         self.decoder.block(prefix).map_err(|error| self.line.unreadable(self.file.name(), error))
     }
 }

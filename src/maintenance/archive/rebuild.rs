@@ -74,7 +74,9 @@ pub(crate) fn rebuild(
             let mut points = line.read(*file)?;
             while let Some(point) = points.next()?.filter(|point| overlay.needs(point)) {
                 overlay.begin(&point);
-                while let Some(block) = points.block_for(&prefix)? {
+                // A merged file can begin long before the base, which contains those changes already.
+                let wanted = (point.position().sum > cut.base.at.sum).then_some(&prefix[..]);
+                while let Some(block) = points.block_for(wanted)? {
                     overlay.add(&point, block).map_err(ArchiveError::Temporary)?;
                 }
                 // What follows may be damaged, or belong to another follower's file.

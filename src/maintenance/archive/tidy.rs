@@ -17,7 +17,7 @@ const LEAST_CHANGES_BYTES: u64 = 32 << 20;
 
 /// The minimum size that a revision counts as. Changes that compress well still take time to apply. With this size,
 /// the changes after a base take at most about twice as long as the base.
-const REVISION_BYTES: u128 = 384;
+const REVISION_BYTES: u128 = 512;
 
 /// Even an idle cluster gets a base this often, so that `status` shows a recent backup.
 const DAY: Duration = Duration::from_secs(86_400);
