@@ -246,6 +246,23 @@ async fn an_idle_follower_shows_that_it_is_at_work_and_keeps_a_drill_out() {
 }
 
 #[tokio::test]
+async fn a_drill_of_another_name_is_not_chosen_while_production_has_no_follower() {
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
+    let follower = operator.follow();
+    operator.save("config", "production");
+    follower.stop();
+    cluster.reconfigure("[cluster]\nid = \"", "[cluster]\nid = \"drill-");
+    found_again(&mut cluster).await;
+    operator.run("restore b/ --latest");
+    operator.run("put config drill");
+    operator.follow().stop();
+    let of_drill = text(&operator.lines()[1]["bases"][0]["time"]);
+    operator.fails("get config --backup b/", 1, "several clusters");
+    operator.fails(&format!("get config --backup b/ --at {of_drill}"), 1, "several clusters");
+}
+
+#[tokio::test]
 async fn after_a_restore_a_revision_is_found_in_its_line_and_a_time_between_the_lines_is_refused() {
     let mut cluster = Cluster::start_without_launcher(1, "").await;
     let operator = operator_of(&cluster);
