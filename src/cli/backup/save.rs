@@ -84,7 +84,7 @@ fn describe(store: &dyn Store, file: &Path, size: u64) -> Result<Totals, Failure
         Err(_) => Err(Failure::new(
             exit::REFUSED,
             format!(
-                "{} exists and is not a complete backup, so it was not replaced; choose another name, or remove it",
+                "{} exists and is not a complete backup, so it was not replaced; choose another name, or move it",
                 file.display()
             ),
         )),
@@ -252,7 +252,7 @@ impl Run<'_> {
         };
         let text = format!(
             "{0} is a backup with {1}{why}, so it was not replaced; restore it if this cluster lacks data. To back up \
-             nevertheless, remove it, or name a directory, such as {0}-backups/",
+             nevertheless, move it away, or name a directory, such as {0}-backups/",
             self.file.display(),
             counted(earlier.keys, "key"),
         );
