@@ -172,10 +172,6 @@ fn run_map<K, V>(
         }
         Ok(())
     };
-    // Workers of earlier releases start a mapper for each file, and send plain lines.
-    if std::env::var_os("quorate_framed_input").is_none() {
-        return map_lines(&mut input, &std::env::var("mapreduce_map_input_file")?, usize::MAX);
-    }
     while let Some((path, bytes)) = input.next_frame()? {
         map_lines(&mut input, &path, bytes)?;
     }

@@ -115,23 +115,19 @@ impl<R: Read> Lines<R> {
 
 /// Returns the text of a line, or why it is invalid.
 fn decode_line(encoding: Encoding, number: usize, line: &[u8]) -> Result<String, TextError> {
-    let invalid = |cause| TextError::Line { number, cause };
-    let mut bytes = Vec::with_capacity(line.len());
-    if !encoding.decode(line, &mut bytes) {
-        return Err(invalid("invalid UTF-16; save the text as UTF-8".to_owned()));
-    }
-    String::from_utf8(bytes).or_else(|error| {
-        let lossy = String::from_utf8_lossy(error.as_bytes());
+    let (text, is_valid) = encoding.decode(line);
+    let cause = match str::from_utf8(line) {
+        _ if is_valid => return Ok(text.into_owned()),
         // In all formats this is a comment, whose encoding does not matter.
-        if lossy.trim_start().starts_with('#') {
-            return Ok(lossy.into_owned());
-        }
-        let byte = error.as_bytes()[error.utf8_error().valid_up_to()];
-        Err(invalid(format!(
-            "invalid UTF-8 (the byte {byte:#04x}); if the text is in Latin-1 or Windows-1252, save it as UTF-8, or \
-             convert it with `iconv -f windows-1252 -t utf-8`"
-        )))
-    })
+        _ if text.trim_start().starts_with('#') => return Ok(text.into_owned()),
+        Err(error) if encoding == Encoding::Utf8 => format!(
+            "invalid UTF-8 (the byte {:#04x}); if the text is in Latin-1 or Windows-1252, save it as UTF-8, or convert \
+             it with `iconv -f windows-1252 -t utf-8`",
+            line[error.valid_up_to()]
+        ),
+        _ => "invalid UTF-16; save the text as UTF-8".to_owned(),
+    };
+    Err(TextError::Line { number, cause })
 }
 
 impl<R: Read> Iterator for Lines<R> {

@@ -93,8 +93,7 @@ fn everywhere(test: impl Fn(&Place)) {
 #[test]
 fn the_end_of_the_standard_error_of_successful_attempts_is_shown() {
     everywhere(|place| {
-        let job =
-            ["--mapper", "nosuchtool | cat; echo a", "--reducer", "seq 9999 >&2; echo reporter:status:x >&2"];
+        let job = ["--mapper", "nosuchtool; echo a", "--reducer", "seq 9999 >&2; echo reporter:status:x >&2"];
         let run = place.run(&[&job[..], &["--lines-per-task", "1", "-r", "1", "--json"]].concat());
         assert!(
             run.stderr.starts_with("warning: 3 tasks succeeded, but wrote to standard error\n"),
@@ -243,7 +242,6 @@ fn control_characters_reach_neither_terminals_nor_logs() {
     everywhere(|place| {
         fs::remove_file(place.path("in")).and_then(|()| fs::create_dir(place.path("in"))).expect("created");
         place.write(&format!("in/{NAME}"), 0o644, "a\n");
-        std::os::unix::fs::symlink("nowhere", place.path(&format!("in/skipped{NAME}"))).expect("created");
         let noisy = r"printf 'reporter:counter:g\033[31m,n\r\033[31m,1\n\033[31m\r\302\233\nfake\n' >&2";
         for json in [&[][..], &["--json"]] {
             let run = place.run(&[&["--mapper", noisy, "--name", NAME], json].concat());
@@ -265,5 +263,7 @@ fn control_characters_reach_neither_terminals_nor_logs() {
                 check(&log());
             }
         }
+        std::os::unix::fs::symlink("nowhere", place.path(&format!("in/dangling{NAME}"))).expect("created");
+        check(&place.try_run(&["wc"]).stderr);
     });
 }

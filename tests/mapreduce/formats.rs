@@ -43,11 +43,11 @@ impl<'a> Place<'a> {
         command.output().expect("the binary runs")
     }
 
-    /// Runs a job that must succeed. Returns its output, which is removed, and its warnings.
-    fn warned(&self, args: &[&str]) -> (String, String) {
+    /// Runs a job that must succeed without a warning. Returns its output, which is removed.
+    fn run(&self, args: &[&str]) -> String {
         let run = self.start(args);
         let warnings = String::from_utf8_lossy(&run.stderr).into_owned();
-        assert!(run.status.success(), "{args:?}: {warnings}");
+        assert!(run.status.success() && warnings.is_empty(), "{args:?}: {warnings}");
         let entries = fs::read_dir(self.dir.join("out")).expect("the output");
         let mut parts: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
         parts
@@ -55,14 +55,7 @@ impl<'a> Place<'a> {
         parts.sort();
         let output: Vec<u8> = parts.iter().flat_map(|part| fs::read(part).expect("readable")).collect();
         fs::remove_dir_all(self.dir.join("out")).expect("removed");
-        (String::from_utf8_lossy(&output).into_owned(), warnings)
-    }
-
-    /// Runs a job that must succeed without a warning.
-    fn run(&self, args: &[&str]) -> String {
-        let (output, warnings) = self.warned(args);
-        assert_eq!(warnings, "", "{args:?}");
-        output
+        String::from_utf8_lossy(&output).into_owned()
     }
 
     /// Runs a job that must fail. Returns the error.
@@ -158,7 +151,7 @@ cases![
     utf16_is_decoded_in_parts_and_when_compressed,
     utf16_without_a_mark_or_with_errors_is_reported,
     latin1_is_reported_or_decoded,
-    cr_as_line_end_is_reported_or_read,
+    cr_as_line_end_is_read,
     marks_belong_to_their_letter,
     all_compressions_are_read_with_and_without_a_suffix,
     truncated_files_and_archives_fail_the_job,
@@ -181,7 +174,7 @@ fn wildcards_leave_out_the_hidden_files_of_a_job(place: &Place<'_>) {
     place.write("_job/part-0", "data\n");
     place.write("_job/_SUCCESS", "success\n");
     place.write("_job/_logs/history", "log\n");
-    assert_eq!(place.run(&["sort", "-i", "_job/*", "-i", "_j*/**/*"]), "data\ndata\n");
+    assert_eq!(place.run(&["sort", "-i", "_job/*", "-i", "_j*/**/*"]), "data\n");
     assert_eq!(place.run(&["sort", "-i", "_job/_*"]), "log\nsuccess\n");
 }
 
@@ -191,22 +184,18 @@ fn a_match_whose_name_is_not_utf8_is_reported(place: &Place<'_>) {
     for name in [&b"caf\xe9.txt"[..], b"caf\xe9.log", b"_caf\xe9.txt"] {
         fs::write(place.dir.join(std::ffi::OsStr::from_bytes(name)), "b\n").expect("written");
     }
-    let (output, warnings) = place.warned(&["sort", "-i", "*.txt"]);
-    assert_eq!(output, "a\n");
-    assert_contains(
-        &warnings,
-        &["skipped input files: 1\n", "/caf\u{fffd}.txt has a name that is not UTF-8"],
-    );
+    let error = place.fail(&["sort", "-i", "*.txt"]);
+    assert_contains(&error, &["cannot be read: 1;", "/caf\u{fffd}.txt has a name that is not UTF-8"]);
+    assert_eq!(place.run(&["sort", "-i", "*.txt", "--exclude", "caf*"]), "a\n");
 }
 
 fn a_file_url_is_a_path(place: &Place<'_>) {
     place.write("in/a b.txt", "one\ntwo\n");
     let dir = place.dir.display();
     let (pattern, directory) = (format!("file://{dir}/in/*.txt"), format!("file://localhost{dir}/in"));
-    assert_eq!(
-        place.run(&["sort", "--split", "4", "-i", &pattern, "-i", &directory]),
-        "one\none\ntwo\ntwo\n"
-    );
+    for input in [&pattern, &directory] {
+        assert_eq!(place.run(&["sort", "--split", "4", "-i", input]), "one\ntwo\n");
+    }
     assert_contains(&place.fail(&["sort", "-i", "file://in/a"]), &["write local files as file:///path"]);
 }
 
@@ -272,42 +261,44 @@ fn utf16_is_decoded_in_parts_and_when_compressed(place: &Place<'_>) {
 
 fn utf16_without_a_mark_or_with_errors_is_reported(place: &Place<'_>) {
     place.write("in/a", utf16le("one\r\ntwo\r\n"));
-    let (_, warnings) = place.warned(&["grep", "two"]);
-    assert_contains(&warnings, &["look like UTF-16: 1;", "--encoding utf-16le"]);
+    assert_contains(
+        &place.fail(&["grep", "two"]),
+        &["in/a, line 1: the file has zero bytes", "--encoding utf-16le"],
+    );
     assert_eq!(place.run(&["grep", "two", "--encoding", "UTF-16LE", "--split", "7"]), "two\n");
 
     place.write("in/a", b"\xff\xfea\0\x3d\xd8\n\0");
-    let (output, warnings) = place.warned(&["sort"]);
-    assert_eq!(output, "a\u{fffd}\n");
-    assert_contains(&warnings, &["lines with invalid characters: 1;"]);
+    assert_contains(&place.fail(&["sort"]), &["in/a, line 1: this is not text in utf-16le"]);
+    assert_eq!(place.run(&["sort", "--allow-invalid-text"]), "a\u{fffd}\n");
 }
 
 fn latin1_is_reported_or_decoded(place: &Place<'_>) {
-    place.write("in/a", b"na\xefve\nplain\n\x9cuvre\n");
-    for job in [&["wc"][..], &["indexer"], &["grep", "naïve"]] {
-        assert_contains(&place.warned(job).1, &["lines that are not UTF-8: 2;", "--encoding latin1"]);
+    place.write("in/a", b"plain\nna\xefve\n\x9cuvre\n");
+    for job in [&["wc"][..], &["indexer", "--split", "4"], &["grep", "naïve"]] {
+        let error = place.fail(job);
+        let is_second_line = error.contains("in/a, line 2: this is not text in utf-8");
+        assert!(is_second_line || (job[0] == "indexer" && error.contains("in/a, line 3: ")), "{error}");
+        assert_contains(&error, &["--encoding latin1"]);
     }
-    if let Some(test) = place.cluster {
-        let submitted = String::from_utf8(place.start(&["wc", "--detach"]).stdout).expect("UTF-8");
-        let job = submitted.trim().trim_start_matches("job ");
-        let mut collect = processes::command(&test.cluster, &["mr", "collect", job, "-o", "collected"]);
-        let collected = collect.current_dir(&place.dir).output().expect("the binary runs");
-        assert_contains(&String::from_utf8_lossy(&collected.stderr), &["lines that are not UTF-8: 2;"]);
-    }
+    assert_eq!(place.run(&["wc", "--allow-invalid-text"]), "na\t1\nplain\t1\nuvre\t1\nve\t1\n");
+    assert_eq!(place.run(&["grep", "ai"]), "plain\n");
+    assert_eq!(place.run(&["--mapper", "wc -c", "-r", "0"]).trim(), "18", "commands get the bytes");
+    place.write("other", b"\xd6\xd0\xce\xc4 \xd6\xd0\xce\xc4\n");
+    assert_eq!(place.run(&["wc", "-i", "other", "--encoding", "gbk"]), "中文\t2\n");
     place.write("in/b", "\u{feff}naïve\n");
     assert_eq!(place.run(&["wc", "--encoding", "latin1"]), "naïve\t2\nplain\t1\nœuvre\t1\n");
 }
 
-fn cr_as_line_end_is_reported_or_read(place: &Place<'_>) {
+fn cr_as_line_end_is_read(place: &Place<'_>) {
     place.write("in/a", "c\rb\r\n\ra\nd\r");
-    let (_, warnings) = place.warned(&["sort"]);
-    assert_contains(&warnings, &["files with CR in a line: 1;", "--cr-ends-lines"]);
     assert_eq!(place.run(&["grep", "", "--cr-ends-lines", "--split", "1"]), "c\nb\n\na\nd\n");
     let mapper = r"printf 'b\ra\r\nb\n'";
     let output = place.run(&["--cr-ends-lines", "--mapper", mapper, "--reducer", r"tr '\n' '\r'"]);
     assert_eq!(output, "a\nb\nb\n");
 
     place.write("in/a", "line\r".repeat(1000));
+    assert_eq!(place.run(&["sort", "--max-record", "1K", "--split", "1K"]), "line\n".repeat(1000));
+    place.write("in/a", "line\r".repeat(1000) + "\n");
     assert_contains(&place.fail(&["sort", "--max-record", "1K"]), &["longer than", "--cr-ends-lines"]);
 }
 

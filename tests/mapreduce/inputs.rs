@@ -76,23 +76,21 @@ fn a_file_that_is_replaced_during_a_job_fails_the_job() {
 }
 
 #[test]
-fn unreadable_files_in_a_directory_are_skipped_and_reported() {
+fn unreadable_files_in_a_directory_fail_the_job_until_they_are_excluded() {
     let dir = TestDir::new();
     dir.write("in/a.txt", "word\n");
     for number in 0..12 {
         dir.write(&format!("in/{number:02}.zip"), "PK");
     }
-    let (report, output) = dir.run(&["run", "sort"]);
-    assert_eq!((output.as_str(), &report["skipped_files"]["count"]), ("word\n", &12.into()));
-    let run = dir.mr(&["run", "sort"]);
-    let lines: Vec<&str> = run.stderr.lines().collect();
-    assert_eq!((lines.len(), lines[0], lines[11]), (12, "warning: skipped input files: 12", "  and 2 more"));
-    assert!(lines[1].starts_with("  in/00.zip has an unsupported"), "{}", run.stderr);
-    assert!(run.stdout.contains("\n  skipped input files = 12\n"), "{}", run.stdout);
-    fs::remove_dir_all(dir.path("out")).expect("removed");
+    let error = dir.fail(&["run", "sort"]);
+    let lines: Vec<&str> = error.lines().collect();
+    let first = "quorate: input files that cannot be read: 12; leave them out with --exclude";
+    assert_eq!((lines.len(), lines[0]), (11, first));
+    assert!(lines[1].trim().starts_with("in/00.zip has an unsupported"), "{error}");
 
-    let (report, _) = dir.run(&["run", "sort", "--exclude", "0?.*", "--exclude", "*/x"]);
-    assert_eq!(report["skipped_files"]["count"], 2);
+    let error = dir.fail(&["run", "sort", "--exclude", "0?.*", "--exclude", "*/x"]);
+    assert!(error.contains("cannot be read: 2;"), "{error}");
+    assert_eq!(dir.run(&["run", "sort", "--exclude", "*.zip"]).1, "word\n");
     let error = dir.fail(&["run", "sort", "--input", "in/00.zip"]);
     assert!(error.starts_with("quorate: the input in/00.zip has an unsupported"), "{error}");
 }
@@ -161,4 +159,37 @@ fn line_endings_of_other_systems_are_removed() {
     dir.write("in/dos", "b\r\na\r\n\r\nc\rd\r\n");
     let (_, output) = dir.run(&["run", "sort"]);
     assert_eq!(output, "\na\nb\nc\rd\n");
+}
+
+#[test]
+fn each_file_is_read_once_wherever_it_is() {
+    let dir = TestDir::new();
+    for directory in ["in/_year=2020", "other"] {
+        fs::create_dir(dir.path(directory)).expect("created");
+    }
+    dir.write("in/_year=2020/part-0", "partition\n");
+    dir.write("in/today", "today\n");
+    dir.write("other/may", "may\n");
+    for (target, link) in [("today", "in/current"), ("../other", "in/older")] {
+        std::os::unix::fs::symlink(target, dir.path(link)).expect("linked");
+    }
+    assert_eq!(dir.run(&["run", "sort", "--input", "./in/today"]).1, "may\npartition\ntoday\n");
+}
+
+#[test]
+fn a_failed_command_of_a_pipeline_fails_the_job() {
+    let dir = TestDir::new();
+    dir.write("in/data", "a\n".repeat(100_000));
+    for (mapper, cause) in [
+        ("(head -n 10; exit 3) | tr a b", "`(head -n 10; exit 3)` exited with code 3"),
+        ("no-such-parser | cat", "`no-such-parser` exited with code 127"),
+    ] {
+        let error = dir.fail(&["run", "--attempts", "1", "--mapper", mapper]);
+        assert!(error.contains(cause), "{error}");
+    }
+    for (mapper, count) in
+        [("cat | head -n 3", "3"), ("grep b | cat", "0"), ("{ false || true; } | cat", "0")]
+    {
+        assert_eq!(dir.run(&["run", "--mapper", mapper, "--reducer", "wc -l"]).1.trim(), count, "{mapper}");
+    }
 }

@@ -431,7 +431,7 @@ fn replacing_an_object_between_two_tasks_fails_the_job() {
 }
 
 #[test]
-fn unsupported_objects_below_a_prefix_are_skipped_and_excluded_ones_are_left_out() {
+fn unsupported_objects_below_a_prefix_are_listed_and_excluded_ones_are_left_out() {
     let store = InMemory::new();
     ["d/a.txt", "d/b.zip", "d/tmp/c.txt"].iter().for_each(|key| put(&store, key, *key));
     register("memory://mixed", Arc::new(store)).expect("a URL of a store");

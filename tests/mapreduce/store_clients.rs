@@ -51,7 +51,7 @@ fn quorate(args: &[&str], variables: &[(&str, &str)]) -> (String, String) {
 }
 
 #[test]
-fn a_key_with_an_empty_part_is_skipped_or_excluded() {
+fn a_key_with_an_empty_part_fails_the_job_unless_it_is_excluded() {
     let server = serve(|request| {
         let object = |(key, size)| {
             let time = "<LastModified>2024-11-05T15:01:15Z</LastModified>";
@@ -68,10 +68,12 @@ fn a_key_with_an_empty_part_is_skipped_or_excluded() {
         ("AWS_ACCESS_KEY_ID", "name"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
     ];
-    let (output, warnings) = quorate(&["mr", "cat", "s3://bucket/d"], &variables);
-    assert_eq!(output, CONTENT.repeat(2));
-    let expected = "warning: skipped input files: 1\n  s3://bucket/d/old//b.txt has a key with an empty part";
-    assert!(warnings.starts_with(expected), "{warnings}");
+    let mut cat = Command::new(processes::binary());
+    let (code, _, error) = common::run(cat.args(["mr", "cat", "s3://bucket/d"]).env_clear().envs(variables));
+    assert!(
+        code == Some(1) && error.contains("s3://bucket/d/old//b.txt has a key with an empty part"),
+        "{error}"
+    );
 
     let job = ["mr", "run", "sort", "-i", "s3://bucket/d", "-o", "out", "--exclude", "old"];
     let (report, warnings) = quorate(&job, &variables);

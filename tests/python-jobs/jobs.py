@@ -76,8 +76,8 @@ def join_reduce(user: int, values: Iterator[str | Order]) -> Pairs:
 KEYS: list[list[Any]] = [
     ["", "\0", "\t", "\n", "\r", "\x0e", "\x0e@", "1", "a", "a\tb\r", "é", "\udcff", "\ufeff"],
     [-(10**30), -10, -9, -1, 0, 1, 9, 10, 10**30],
-    [float("-inf"), -1.5, 0.0, 1e-9, 1.0, 10.0],
-    [False, True],
+    [float("-inf"), -1.5, 1e-9, 2.0, 10.5],
+    [(False, None), (True, None)],
     [None],
     [b"", b"\t\n\xff"],
     [(), ("a",), ("a", -1), ("a", 2), ("a", 10, ((), [None])), ("a\x01",), ("b", Point(1, "\n"))],
@@ -109,7 +109,7 @@ def types_combine(key: Any, values: Iterator[Any]) -> Pairs:
 
 def types_reduce(key: Any, values: Iterator[Any]) -> Pairs:
     print("e\tf")
-    assert iter(values) is values
+    assert len(values) == len(VALUES) + 1
     assert repr(list(values)) == repr([*VALUES, [0]])
     [(kind, rank)] = [(k, r) for k, keys in enumerate(KEYS) for r, other in enumerate(keys) if repr(other) == repr(key)]
     assert rank == ranks.get(kind, -1) + 1

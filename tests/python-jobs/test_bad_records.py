@@ -76,11 +76,19 @@ def test_a_table_without_its_bad_rows_is_the_clean_one(split: list[str]) -> None
         (b'a,b\n1,"open\n2,x\n3,"y"\n', 2),
         (b'a,b\n"1"x,"two\nlines,y"\n', 2),
         (b"a,\xff\n1,2\n", 1),
-        (b"PAR1\x15\xff\n\0", 1),
+        (b"\x15\xff\n\0", 1),
     ],
 )
 def test_damage_that_may_reach_beyond_one_row_is_never_skipped(data: bytes, line: int) -> None:
     assert f"input, line {line}:" in error(ECHO, data, *CSV, *skipping(9))
+
+
+def test_notes_and_totals_are_skipped_on_request() -> None:
+    text = "item,n\nhat,1\ncap,2\nTotal,3\n\nSource: the till,\n"
+    code, stdout, stderr = run(ECHO, text.removesuffix("\nSource: the till,\n"), *CSV, *skipping(1))
+    assert (code, stdout.count("\n"), named_lines(stderr)) == (0, 2, [4]), stderr
+    code, stdout, stderr = run(ECHO, text, *CSV, *skipping(2))
+    assert (code, stdout.count("\n"), sorted(named_lines(stderr))) == (0, 2, [4, 6]), stderr
 
 
 def test_the_error_names_the_option_and_a_job_without_records_warns_of_it() -> None:

@@ -57,11 +57,12 @@ WRONG = {
         "map sets a variable",
     ),
     "counter across keys": (RANK, "--reducers 1"),
-    "second pass": (reducing("(sum(values), len(list(values)))"), "list(values)"),
-    "nested pass": (reducing("sum(a < b for a in values for b in values)"), "list(values)"),
-    "pass after one value": (reducing("(next(iter(values)), len(list(values)))"), "list(values)"),
-    "passes in a library": ("import heapq\n" + reducing("[heapq.nlargest(n, values) for n in (2, 3)]"), "list(values)"),
-    "averaging combiner": (PAIRS + MEAN + "combine = reduce", "combine runs"),
+    "median as combiner": (
+        "import statistics\n"
+        + reducing("[statistics.median(v[0] for v in values)]").replace("float(line[2:])", "[float(line[2:])]")
+        + "\ncombine = reduce",
+        "combine runs",
+    ),
     "filtering combiner": (
         PAIRS + "def reduce(key, values): yield from [(key, total) for total in [sum(values)] if total > 2]\n"
         "combine = reduce",
@@ -93,6 +94,8 @@ RIGHT = {
         def reduce(key, values): count(); yield key, sum(values)
     """,
     "seen set that only saves pairs": SEEN + "def reduce(key, values): yield key, None",
+    "second pass": reducing("(sum(values), len(values), sum(a < b for a in values for b in values))"),
+    "batch": "def map_batch(path, lines): yield from ((line[0], 1) for line in lines)" + SUM,
     "next": reducing("(next(values), list(values))"),
     "batches": reducing("(rest := iter(values), list(iter(lambda: list(islice(rest, 7)), [])))[1]"),
     "reused value": "row = []\ndef map(_, line): row[:] = [line]; yield [line[0]], row\n"
@@ -139,7 +142,8 @@ def test_only_the_last_digit_of_a_float_may_differ(plain: str, combined: str, co
 
 
 def test_a_failure_is_shown_with_the_run_that_has_it() -> None:
-    text = finding(reducing("len(values)"), LINES)
+    assert "two steps" in finding(PAIRS + MEAN + "combine = reduce", LINES)
+    text = finding(reducing("values.sort()"), LINES)
     assert "works as a plain loop, but fails as several tasks" in text
     assert 'File "job.py", line 3' in text
     assert "fails as a plain loop" in finding(reducing("1 / 0"), None)
@@ -166,7 +170,6 @@ def reduce(user, values):
     values = list(values)
     yield user, values.count(None), next(name for name in values if name)
 """
-SECOND_PASS = SOME_USERS + "def reduce(user, values): yield user, next(filter(None, values)), len(list(values))"
 NUMBERED = JOIN.replace("yield user,", "yield next(numbers),") + "numbers = iter(range(99_999))"
 
 
@@ -177,12 +180,11 @@ def tables(orders: range, users: range, note: str = "") -> None:
 
 
 @pytest.mark.parametrize("inputs", [["data/orders.csv", "-i", "data/users.csv"], ["data"]])
-@pytest.mark.parametrize("split", [[], ["--split-csv"]])
-def test_a_large_file_does_not_hide_the_other_side_of_a_join(inputs: list[str], split: list[str]) -> None:
+def test_a_large_file_does_not_hide_the_other_side_of_a_join(inputs: list[str]) -> None:
     tables(range(400), range(400), note="x" * 90_000)
-    options = [*inputs[1:], "--format", "csv", *split]
+    options = [*inputs[1:], "--format", "csv"]
     assert "from 2 files" in passes(JOIN, None, *options, name=inputs[0])
-    assert "give different output" in finding(SECOND_PASS, None, *options, name=inputs[0])
+    assert "give different output" in finding(NUMBERED, None, *options, name=inputs[0])
 
 
 def test_a_failure_that_the_sample_may_explain_is_inconclusive() -> None:
@@ -193,7 +195,7 @@ def test_a_failure_that_the_sample_may_explain_is_inconclusive() -> None:
     assert "StopIteration" in text
     assert "7000 records of " in text
     # The keys that have their partners still count.
-    assert "give different output" in finding(SECOND_PASS, None, *options, name="data/orders.csv")
+    assert "give different output" in finding(NUMBERED, None, *options, name="data/orders.csv")
     inconclusive(NUMBERED, None, *options, "-r1", "--reverse", name="data/orders.csv")
     Path("data/users.csv").write_text("user,name\n1,ann\n")
     assert "fails as a plain loop" in finding(JOIN, None, *options, name="data/orders.csv")
@@ -221,10 +223,10 @@ def test_the_join_of_the_manual(place: list[str]) -> None:
     done = subprocess.run(["sh", "-ec", script], env=environment, capture_output=True, text=True, check=True)
     assert (done.stdout, done.stderr) == (code_of_manual("unknown,9").removeprefix("text\n"), "")
     job = Path("join.py").read_text()
-    options = ["--format", "csv", "-i", "orders.csv"]
-    passes(job, None, *options, name="users.csv")
+    options = ["--format", "csv", "-i", "users=users.csv"]
+    passes(job, None, *options, name="orders=orders.csv")
     Path("orders.csv").write_text("user,amount\n" + "1,5\n2,5\n" * 1000)
-    names = output(job, None, *options, "--split-csv", "--split", "2K", *place, name="users.csv")
+    names = output(job, None, *options, "--split", "2K", *place, name="orders=orders.csv")
     assert (names.count("Ann"), names.count("Bob")) == (1000, 1000)
 
 
@@ -235,8 +237,9 @@ def test_the_tasks_follow_the_options_of_the_job() -> None:
     job = "names = []\ndef map(_, line):\n if names: yield names[0], 1\n else: names.append(line)" + SUM
     passes(job, None, "--header")
     job = SEEN.replace("line[0]", "line['city']") + SUM
-    passes(job, "city,n\n" + "Oslo,1\n" * 9, "--format", "csv", "--output-format", "csv")
-    assert "'Oslo'" in finding(job, None, "--format", "csv", "--split-csv")
+    passes(job, "city,n\n" + "Oslo,1\n" * 9, "--format", "csv", "--output-format", "csv", "--whole-files")
+    assert "'Oslo'" in finding(job, None, "--format", "csv")
+    assert "line 3: the row has 3 fields" in finding(job, "city,n\nOslo,1\na,b,c\n", "--format", "csv")
 
 
 def test_the_sample_is_bounded_and_reaches_further_files() -> None:
@@ -272,5 +275,5 @@ def test_the_example_of_the_manual() -> None:
     page = (Path(__file__).parents[2] / "docs/mapreduce.md").read_text()
     job = page.split("```python\n")[1].split("```")[0]
     passes(job, "a b\na\n")
-    text = finding(job.replace("sum(counts)", "(sum(counts), len(list(counts)))"), None)
+    text = finding("import itertools\nranks = itertools.count(1)\n" + job.replace("sum(counts)", "next(ranks)"), None)
     assert text.startswith(page.split("```text\n")[1].split("```")[0])

@@ -1,6 +1,5 @@
-"""Habits from plain loops over a dict of lists: those that work in a job, and those of which it warns."""
+"""Habits from plain loops over a dict of lists: those that work in a job, and those that fail it."""
 
-import json
 import os
 import random
 import subprocess
@@ -10,7 +9,7 @@ from pathlib import Path
 import pyarrow.parquet
 import pytest
 
-from running import ECHO, PROGRAM, SUM, command, error, output, run, seeds, warning
+from running import ECHO, PROGRAM, SUM, command, error, output, run, seeds
 
 NUMBERS = "1\n2\n3\n"
 
@@ -34,19 +33,24 @@ def reducing(expression: str) -> str:
         "[any(v == wanted for v in values) for wanted in (2, 1)]",
         "[sum(itertools.islice((v for v in values if v % 2 == kind), 5)) for kind in (0, 1)]",
         "[sum(itertools.islice((v for v in values if v % 2 == kind), 1)) for kind in (0, 1)]",
-        "(next(values), sum(values), list(values))",
+        "sum(a < b for a in values for b in values)",
+        "(len(values), values[0], values[-1], values[1:], list(reversed(values)), bool(values))",
+        "[heapq.nlargest(n, values) for n in (1, 2)]",
     ],
 )
-def test_taking_the_values_for_a_list_warns_with_the_line(expression: str) -> None:
-    text = warning(reducing(expression), NUMBERS)
-    assert "job.py:4" in text
-    assert "list(values)" in text
+def test_the_values_can_be_read_again(expression: str) -> None:
+    names = {"values": [1, 2, 3]}
+    exec("import itertools, statistics, heapq, numpy as np", names)
+    expected = eval(expression, names)
+    assert output(reducing(f"str({expression})"), NUMBERS) == f"k\t{expected}\n"
 
 
 @pytest.mark.parametrize(
     ("expression", "expected"),
     [
         ("(next(values), sum(v for v in values))", "[1,5]"),
+        ("(next(values), len(values), values[0], sum(values), list(values))", "[1,2,2,5,[2,3]]"),
+        ("[(first, next(values, None)) for first in values]", "[[1,2],[3,null]]"),
         ("(list(itertools.islice(rest := iter(values), 1)), list(rest))", "[[1],[2,3]]"),
         ("[first + sum(rest) for first, *rest in [values]]", "[6]"),
         ("(next(rest := iter(values)), sum(rest))", "[1,5]"),
@@ -73,8 +77,8 @@ def test_ordinary_reducers_are_right_without_a_warning(expression: str, expected
 @pytest.mark.parametrize(
     ("job", "expected"),
     [
-        (reducing("len(values)"), "list(values)"),
-        (reducing("values[0]"), "list(values)"),
+        (reducing("values.sort()"), "list(values)"),
+        (reducing("[float('inf')]"), "JSON has no infinite"),
         (reducing("[object()]"), "cannot hold the data"),
         (reducing("breakpoint()"), "--inline"),
         ("def map(path, line): yield 'US'" + SUM, "is not a pair"),
@@ -89,32 +93,70 @@ def test_mistakes_fail_with_their_remedy(job: str, expected: str) -> None:
     ("job", "expected"),
     [
         ("def map(path, line): return ('a', 1), ('b', 2)", "pair of pairs"),
-        ("def map(path, line):\n yield 'a', 1\n return 'b', 1", "is dropped"),
+        ("def map(path, line):\n yield 'a', 1\n return 'b', 1", "drops it"),
         (
             "import decimal\ndef map(*_): yield 1, decimal.Decimal(1)\ndef combine(k, v): yield k, len(list(v))",
             "two steps",
         ),
-        ("def map(path, line): yield float('nan'), 1", "is NaN"),
-        (
-            "import datetime as d\ndef map(path, line): yield d.datetime.fromisoformat('2024-03-01T00:00+01:00'), 1",
-            "UTC",
-        ),
-        ("def map(path, line): yield 'a', 1\ndef combine(key, values): yield 'b', sum(values)", "changes keys"),
+        ("def map(path, line): yield 1, line\ndef combine(k, v): yield k, len(v)", "two steps"),
+        ("def map(path, line): yield 1, 1\ndef map_batch(path, lines): yield 1, 1", "both map and map_batch"),
+        ("def map(path, line): return {('a', 1): 2}", "whose values would be dropped"),
+        ("def map(path, line): yield 1, 5\ndef combine(k, v): yield k, sum(v) / len(v)", "two steps"),
+        ("def map(path, line): yield 'a', 1\ndef combine(key, values): yield 'b', sum(values)", "changes the key"),
     ],
 )
-def test_surprises_warn_once(job: str, expected: str) -> None:
-    assert warning(job + SUM, NUMBERS * 2, "--lines-per-task", "3").count(expected) == 1
+def test_what_would_give_a_wrong_result_fails(job: str, expected: str) -> None:
+    assert expected in error(job + SUM, NUMBERS * 2, "--lines-per-task", "3")
 
 
-def test_warnings_reach_the_summary_and_the_record_of_a_cluster(cluster: list[str]) -> None:
-    _, stdout, stderr = run(
-        reducing("sum(values) + sum(values)"), NUMBERS, "--cluster", *cluster, "-o", "out", "--json"
-    )
-    report = json.loads(stdout)
-    [text] = report["warnings"]
-    assert "list(values)" in text
-    assert text in stderr
-    assert text in subprocess.check_output([PROGRAM, "mr", "status", str(report["job"]), *cluster], text=True)
+def test_a_combiner_may_choose_a_value_at_random() -> None:
+    job = "import random\n" + reducing("random.choice(values)") + "combine = reduce"
+    assert output(job, NUMBERS * 9) in ("k\t1\n", "k\t2\n", "k\t3\n")
+
+
+def test_equal_keys_are_one_group_with_the_first_key() -> None:
+    job = "from datetime import datetime as D\ndef map(path, line): yield eval(line), 1\n"
+    job += "def reduce(key, ones): yield str(key), sum(ones)"
+    times = [f"D.fromisoformat('2024-{time}')" for time in ("03-01T00:00+01:00", "02-29T23:00+00:00")]
+    keys = "\n".join(["5.0", "5", "True", "1", "float('nan')", "float('nan')", *times])
+    for tasks in (["--lines-per-task", "3", "-r2"], []):
+        lines = sorted(output(job, keys, *tasks).splitlines())
+        assert lines == ["2024-03-01 00:00:00+01:00\t2", "5.0\t2", "True\t2", "nan\t2"]
+
+
+def test_json_has_null_for_nan() -> None:
+    job = "def map(path, line): yield 'NaN', [float('nan'), 'NaN']; yield 'lone', float('nan')"
+    assert output(job, "a", "-r0") == 'NaN\t[null,"NaN"]\nlone\tNaN\n'
+    assert output(job, None, "-r0", "--output-format", "jsonl") == '["NaN",[null,"NaN"]]\n["lone",null]\n'
+
+
+def test_a_large_group_is_a_list_in_bounded_memory() -> None:
+    job = """
+        def map(path, line):
+            for number in range(int(line)):
+                yield "numbers", number
+            for number in range(4000):
+                yield "rows", ("table", {"n": number, "text": "x" * 1000})
+        def reduce(key, values):
+            if key == "rows":
+                for _, row in values:
+                    row["n"] *= 2
+                for row in [row for _, row in values if row["n"] % 100 == 2]:
+                    row["is_marked"] = True
+                marked = sum("is_marked" in row for _, row in values)
+                yield key, sum(row["n"] for _, row in values), values[1][1]["n"], marked
+                return
+            yield key, next(values), len(values), values[-1], any(values), sum(values), max(values)
+            yield "peak", int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0])
+    """
+    peaks = []
+    for count in (500_000, int(os.environ.get("QUORATE_MR_VALUES", "2000000"))):
+        numbers, peak, rows = output(job, f"{count}\n").splitlines()
+        assert numbers == f"numbers\t0\t{count - 1}\t{count - 1}\ttrue\t{sum(range(count))}\t{count - 1}"
+        assert rows == f"rows\t{2 * sum(range(4000))}\t2\t80"
+        peaks.append(int(peak.split()[1]))
+    print("peaks in KiB:", peaks)
+    assert peaks[1] < 1.3 * peaks[0]
 
 
 def test_map_reaches_both_the_builtin_and_the_function_of_the_file() -> None:
@@ -184,23 +226,19 @@ def test_a_random_job_equals_the_plain_loop_or_names_the_difference(seed: int) -
     names = {"__name__": "job"}
     exec(job, names)
     groups = {}
-    kinds = set()
     for line in lines:
         for key, value in names["map"]("", line):
             groups.setdefault(key, []).append(value)
-            kinds.add(key if isinstance(key, frozenset) else repr(key))
     is_ordered = pool in (NUMERIC, TEXT, tuples) and ("-r3" not in options or "--total-order" in options)
     order = sorted(groups, reverse="--reverse" in options) if is_ordered else groups
     expected = [line for key in order for line in names["reduce"](key, groups[key])]
 
     code, stdout, stderr = run(job, "\n".join(lines), *options)
-    assert code == 0, stderr
-    assert ("differ in their types" in stderr) == (len(kinds) > len(groups))
-    assert ("reads the values of a key again" in stderr) == (reducer.count("values") == 2)
-    assert "two steps" not in stderr or reducer.startswith("len")
-    if not any(text in stderr for text in ("their types", "again", "two steps")):
+    if not reducer.startswith("len"):
         arrange = list if is_ordered else sorted
-        assert (arrange(stdout.splitlines()), stderr) == (arrange(expected), "")
+        assert (code, arrange(stdout.splitlines()), stderr) == (0, arrange(expected), "")
+    else:
+        assert "two steps" in stderr if code else sorted(stdout.splitlines()) == sorted(expected)
 
 
 def test_numpy_keys_are_plain_keys() -> None:
@@ -268,7 +306,7 @@ def test_the_job_of_the_readme() -> None:
 
 @pytest.mark.parametrize("result", ["0", "[key, sum(values)]"])
 def test_a_reducer_that_returns_its_result_is_told_to_yield_it(result: str) -> None:
-    assert "`yield key" in warning(reducing("").replace("yield key,", f"return {result}"), NUMBERS)
+    assert "`yield key" in error(reducing("").replace("yield key,", f"return {result}"), NUMBERS)
 
 
 def test_pandas_and_arrow_keep_their_data() -> None:
@@ -286,7 +324,7 @@ def test_pandas_and_arrow_keep_their_data() -> None:
     assert output(job, None, "-r1") == f"dicts\t[{numbers}]\ntuples\t[{numbers}]\n"
 
 
-def test_a_loop_over_batches_reads_on_and_warns_unless_it_asks_for_the_iterator() -> None:
+def test_a_loop_over_batches_fails_unless_it_asks_for_the_iterator() -> None:
     job = """
         from itertools import islice
         def map(path, line): yield "a", int(line)
@@ -296,6 +334,4 @@ def test_a_loop_over_batches_reads_on_and_warns_unless_it_asks_for_the_iterator(
                 yield key, sum(batch)
     """
     assert output(job.format("values = iter(values)"), "1\n2\n4\n") == "a\t3\na\t4\n"
-    _, stdout, stderr = run(job.format(""), None)
-    assert stdout == "a\t3\na\t4\n"
-    assert "`values = iter(values)`" in stderr
+    assert "`values = iter(values)`" in error(job.format(""), None)

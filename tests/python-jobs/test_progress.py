@@ -36,7 +36,7 @@ LINES = "def map_file(path, file): yield 'k', sum(1 for _ in steps(itertools.isl
         pytest.param("def map_file(path, file): yield from pairs('k')", ["-r0"], id="map_file writes"),
         pytest.param(ONES + "def combine(key, values): yield from pairs(key)" + SUM, [], id="combine yields"),
         pytest.param(
-            "def map(path, line): yield from [(line, 'x')] * 1500\n"
+            "def map(path, line): yield from [(line, ['x'])] * 1500\n"
             "def combine(key, values): yield key, len(list(steps(values)))" + SUM,
             [],
             id="combine reads",

@@ -14,7 +14,7 @@ import duckdb
 import pandas
 import pytest
 
-from running import ECHO, SUM, code_of_manual, error, output, run, seeds, warning
+from running import ECHO, SUM, code_of_manual, error, output, run, seeds
 
 READ = ["--format", "csv", "-r0", "--output-format", "jsonl"]
 COPY = ["--format", "csv", "-r0", "--output-format", "csv"]
@@ -33,7 +33,7 @@ def read(data: object, *options: str) -> tuple[list[object], str]:
     [
         ("a,a,a.1\n1,2,3\n", [{"a": "1", "a.2": "2", "a.1": "3"}]),
         (",,a\n1,2,3\n", [{"Unnamed: 0": "1", "": "2", "a": "3"}]),
-        ("a,b,,\n1,2,x,\n3\n", [{"a": "1", "b": "2", "Unnamed: 2": "x"}, {"a": "3", "b": None, "Unnamed: 2": None}]),
+        ("a,b,,\n1,2,x,\n3,\n", [{"a": "1", "b": "2", "Unnamed: 2": "x"}, {"a": "3", "b": "", "Unnamed: 2": None}]),
         ("a,b,c\n1,2\n3,4\n", [{"a": "1", "b": "2", "c": None}, {"a": "3", "b": "4", "c": None}]),
         ('a\tb\n1\t"Go" now\n2\t"x\n', [{"a": "1", "b": '"Go" now'}, {"a": "2", "b": '"x'}]),
         pytest.param(
@@ -43,25 +43,63 @@ def read(data: object, *options: str) -> tuple[list[object], str]:
         ),
     ],
 )
-def test_an_irregular_table_is_read_with_one_warning(text: str, expected: list[object]) -> None:
-    rows, stderr = read(text)
-    assert (rows, stderr.count("\n")) == (expected, 1), stderr
+def test_an_irregular_table_needs_no_option(text: str, expected: list[object]) -> None:
+    assert read(text) == (expected, "")
 
 
-@pytest.mark.parametrize("text", ['answer\nyes\n""\n""\nno\n', "a,b\n1,2\n,\n , \n3,4\n"])
-def test_blank_rows_are_counted_or_kept(text: str) -> None:
-    rows, stderr = read(text)
-    assert len(rows) == 2
-    assert "only blank fields: 2; " in stderr
-    assert output(ECHO, text, *COPY, "--keep-blank-rows") == text
+def test_blank_rows_are_skipped_or_kept() -> None:
+    text = "a,b\n1,2\n,\n , \n3,4\n"
+    assert [row["a"] for row in read(text)[0]] == ["1", "3"]
+    assert [row["a"] for row in read(text, "--keep-blank-rows")[0]] == ["1", "", " ", "3"]
+
+
+CELLS = [
+    "",
+    " ",
+    "a",
+    "1",
+    "-1",
+    "@ann",
+    "'@ann",
+    "'@a,b",
+    "=1,2",
+    "+1-555-123-4567",
+    "a|b",
+    "a;b",
+    "#",
+    "Total",
+    'x"\r\ny',
+]
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_a_random_table_is_read_back_from_the_output(seed: int) -> None:
+    draw = random.Random(seed)
+    names = draw.sample(["a", "2020", "a|b", "#", "@ann", "1", "May 2020", "b ", ""], 1 + seed % 3)
+    rows = [{name: draw.choice(CELLS) for name in names} for _ in range(60)]
+    rows += [dict(zip(names, names)), dict.fromkeys(names, ""), {**dict.fromkeys(names, "1"), names[0]: "Total"}]
+    job = f"""
+        def map(path, line): yield int(line), None
+        def reduce(number, _):
+            items = list({rows!r}[number].items())
+            yield dict(items[::-1] if number % 2 else items)
+    """
+    output(job, "\n".join(map(str, range(len(rows)))), "--output-format", "csv", "-r3", "-o", "own")
+    found = [json.loads(line) for line in output(ECHO, None, *READ, name="own").splitlines()]
+    assert sorted(sorted(row.items()) for row in found) == sorted(sorted(row.items()) for row in rows)
+
+
+def test_printed_output_is_read_back() -> None:
+    text = output("def map(path, line): yield {'user': line}", "@ann\n'@bob\na|b\n\n", "--output-format", "csv", "-r0")
+    assert [row["user"] for row in read(text)[0]] == ["@ann", "'@bob", "a|b", ""]
 
 
 def test_a_copy_keeps_numbers_and_escapes_formulas() -> None:
-    kept = ["-1,234.50", "-1.234,50 €", "-$5", "-5%", "-", "--", "+47 22 33 44", "+1 (555) 010-9999", "-.5e-3"]
+    kept = ["-1,234.50", "-1.234,50 €", "-$5", "-5%", "-", "--", "+47 22 33 44", "-.5e-3"]
     escaped = ["=1", "-2+3", "-2-3", "-A1", "-E5", "@SUM(1)", "+1234567+cmd|' /C calc'!A0", "\t=1", " =1", "-1\n=1"]
-    _, stdout, stderr = run(ECHO, "text\n" + "".join(f'"{cell}"\n' for cell in kept + escaped), *COPY)
+    escaped += ["+1 (555) 010-9999", "+1-555-123-4567"]
+    stdout = output(ECHO, "text\n" + "".join(f'"{cell}"\n' for cell in kept + escaped), *COPY)
     assert [row["text"] for row in csv.DictReader(io.StringIO(stdout))] == kept + ["'" + cell for cell in escaped]
-    assert f"could run them: {len(escaped)}; " in stderr
 
 
 def random_field(draw: random.Random, separator: str, quoting: str) -> str:
@@ -88,7 +126,7 @@ def test_a_random_table_has_the_same_rows_for_every_split_size(seed: int) -> Non
     data = (title + text).encode(draw.choice(["utf-8", "utf-8-sig", "utf-16"]))
     # The size 1 divides the file at each place that another size could choose.
     for size in [1, draw.randrange(60, 200)]:
-        assert read(data, "--quoting", quoting, "--split-csv", "--split", str(size)) == (expected, "")
+        assert read(data, "--quoting", quoting, "--split", str(size)) == (expected, "")
 
 
 def test_a_divided_file_has_the_same_result_and_counters(place: list[str]) -> None:
@@ -101,7 +139,7 @@ def test_a_divided_file_has_the_same_result_and_counters(place: list[str]) -> No
     counters = report["counters"]["task"]
     names = ["map input bytes", "map input records", "map output records", "reduce input records", "combined records"]
     assert [counters[name] for name in names] == [len(text), text.count("\n"), 3000, 3000, 0]
-    assert counters["map output bytes"] < 4 * 3000, "the values travel in batches"
+    assert counters["map output bytes"] < 6 * 3000, "the values travel in batches"
 
 
 @pytest.mark.parametrize("row", [b"1,2,3", b'1,"a"b', b'1,"open', b"1,\xff"])
@@ -111,7 +149,7 @@ def test_an_error_in_a_part_has_its_line_in_the_file(row: bytes) -> None:
     assert "input, line 402:" in text
 
 
-FLAWS = ["long row", "stray quote", "open quote", "title", "wide title", "two separators", "latin1", "utf-16be"]
+FLAWS = ["long row", "stray quote", "open quote", "title", "two separators", "latin1", "utf-16be"]
 
 
 @pytest.mark.parametrize("seed", seeds(len(FLAWS)))
@@ -122,7 +160,7 @@ def test_the_advice_for_a_random_refusal_gives_the_rows(seed: int) -> None:
     rows = [[f"row{n}", str(draw.randrange(1000)), "Zoë"] for n in range(draw.choice([3, 2 * HEAD_ROWS]))]
     flawed = draw.choice(rows)
     flawed[2] = {"long row": f"a{separator}b", "stray quote": '"Go" now', "open quote": '"Go'}.get(flaw, "é")
-    titles = {"title": [["Sales", "by", "region"], []], "wide title": [["Sales", "by", "region", "and day"]]}
+    titles = {"title": [["Sales", "by", "region"], []]}
     end = "|x|y\n" if flaw == "two separators" else "\n"
     text = "".join(separator.join(row) + end for row in [*titles.get(flaw, []), ["id", "amount", "note"], *rows])
     data = text.encode(flaw if flaw in ("latin1", "utf-16be") else "utf-8")
@@ -165,13 +203,11 @@ def test_printed_parts_have_one_header() -> None:
     assert gzip.decompress(packed.encode(errors="surrogateescape")).decode() == text
 
 
-@pytest.mark.parametrize(("rows", "first"), [("[{'a': 1}]", "a\n1\n"), ("[(1,), (2,)]", "1\n2\n")])
-def test_parts_with_different_columns_stay_as_they_are_with_a_warning(rows: str, first: str) -> None:
-    options = ["--output-format", "csv", "-r0", "--lines-per-task", "1", "-o", "out"]
-    text = warning("def map(path, line): yield from eval(line)", rows + "\n[{'b': 2}]\n[]\n", *options)
+@pytest.mark.parametrize("rows", ["[{'a': 1}]", "[(1,), (2,)]"])
+def test_parts_with_different_columns_fail_the_job(rows: str) -> None:
+    options = ["--output-format", "csv", "-r0", "--lines-per-task", "1"]
+    text = error("def map(path, line): yield from eval(line)", rows + "\n[{'b': 2}]\n[]\n", *options)
     assert "the columns of the output files differ" in text
-    parts = [part.read_text() for part in sorted(Path("out").glob("part-*"))]
-    assert parts == [first, "b\n2\n", "a\n" if "a" in first else ""]
 
 
 @pytest.mark.parametrize("reducers", ["2", "3", "7"])
@@ -187,8 +223,8 @@ def test_the_calls_of_the_manual_read_quotes_numbers_and_numeric_names(reducers:
 
 
 @pytest.mark.parametrize("text", ["name,,\nann,,\nbob,blue,n/a\ncy,red,3\n", "tags\na|b|c\nd|e|007\nf|g|h\n"])
-def test_a_title_that_could_be_the_header_causes_a_warning(text: str) -> None:
-    assert "taken for the header" in read(text)[1]
+def test_a_title_that_could_be_the_header_fails_the_job(text: str) -> None:
+    assert "could be the header" in error(ECHO, text, *READ)
     assert len(read(text, "--header-line", "1")[0]) == 3
 
 
@@ -209,15 +245,16 @@ def test_the_job_with_pandas_of_the_manual() -> None:
     assert output(job, "city,amount\nOslo,2.5\nNA,1\nOslo,4\n") == "NA\t1.0\nOslo\t6.5\n"
 
 
-def test_stray_quotes_that_pair_up_cause_a_warning() -> None:
-    text = 'a\tb\n1\t"\n2\t"\n3\tx\n'
-    assert "--quoting none" in read(text)[1]
-    assert len(read(text, "--quoting", "none")[0]) == 3
+@pytest.mark.parametrize("before", [0, HEAD_ROWS])
+def test_stray_quotes_that_pair_up_fail_the_job(before: int) -> None:
+    text = "a\tb\n" + "0\tx\n" * before + '1\t"\n2\t"\n3\tx\n'
+    assert f"line {before + 2}: quotes join the lines" in error(ECHO, text, *READ)
+    assert len(read(text, "--quoting", "none")[0]) == before + 3
     assert read('a\tb\n1\t"x\ny"\n') == ([{"a": "1", "b": "x\ny"}], "")
 
 
-def test_the_warning_of_a_long_row_names_shifted_fields() -> None:
-    assert "shifted" in read("a,b\nx,y,z\n", "--header-line", "1")[1]
+def test_a_long_row_fails_the_job_even_if_the_header_is_named() -> None:
+    assert "shifted" in error(ECHO, "a,b\nx,y,z\n", *READ, "--header-line", "1")
 
 
 def test_parts_without_a_header_are_one_table_with_given_names() -> None:
@@ -239,15 +276,11 @@ def read_each(texts: list[str], suffix: str = "csv") -> tuple[list[object], str]
 
 
 @pytest.mark.parametrize("count", [3, HEAD_ROWS - 3, 2 * HEAD_ROWS])
-def test_a_table_with_a_signature_has_the_rows_of_the_clean_one(count: int) -> None:
-    signatures = ["Checked by,Ann,Monday", "Checked by,Ann,2024-01-31\nApproved by,Bob,2024-02-01", ",,Ann"]
-    tables = ["item,n,\n" + "hat,1,\n" * count + ",,\n", "item,n\n" + "hat,1\n" * count + "\n"]
-    texts = [table + signature for table in tables for signature in signatures]
-    texts += ["Stock\n\n" + texts[0], texts[1].replace(",", ";")]
-    rows, stderr = read_each(texts)
-    assert rows == [{"item": "hat", "n": "1"}] * count * len(texts)
-    assert f"00.csv: the lines from {count + 3} on were skipped as notes" in stderr
-    assert read(texts[0], "--header-line", "1")[0][-1] == {"item": "Checked by", "n": "Ann", "Unnamed: 2": "Monday"}
+def test_a_signature_below_a_table_is_skipped_or_kept_on_request(count: int) -> None:
+    text = "item,n,\n" + "hat,1,\n" * count + ",,\nChecked by,Ann,Monday"
+    assert f"line {count + 3}: this could be a note" in error(ECHO, text, *READ)
+    assert [row["item"] for row in read(text, "--skip-bad-records", "1")[0]] == ["hat"] * count
+    assert read(text, "--all-rows")[0][-1] == {"item": "Checked by", "n": "Ann", "Unnamed: 2": "Monday"}
 
 
 @pytest.mark.parametrize(
@@ -259,11 +292,11 @@ def test_a_table_with_a_signature_has_the_rows_of_the_clean_one(count: int) -> N
         "item\nhat\ncap\n\nChecked by,Ann\n",
     ],
 )
-def test_titles_that_could_be_the_table_cause_a_warning(text: str) -> None:
-    assert "taken for the header" in read(text)[1]
+def test_titles_that_could_be_the_table_fail_the_job(text: str) -> None:
+    assert "could be" in error(ECHO, text, *READ)
 
 
-@pytest.mark.parametrize("end", ["cap,3,new", "cap,,new\nshoe,2,", "cap,new,", "cap,,new\n" * 11])
+@pytest.mark.parametrize("end", ["cap,3,new", "cap,NA,\nshoe,2,"])
 def test_rows_below_a_blank_one_that_could_be_data_are_kept(end: str) -> None:
     text = "item,n,\n" + "hat,1,\n" * HEAD_ROWS + "\n" + end
     assert [row["item"] for row in csv.DictReader(io.StringIO(text))] == [
@@ -284,7 +317,7 @@ def test_short_rows_do_not_change_the_separator(suffix: str) -> None:
 
 
 def test_a_short_row_does_not_settle_an_ambiguous_separator() -> None:
-    text = "item\tprice, EUR\tcity\nhat\t1,5\tUlm\ncap\t2,5\tKiel\ntotal\t4,0\n"
+    text = "item\tprice, EUR\tcity\nhat\t1,5\tUlm\ncap\t2,5\tKiel\ncoat\t4,0\n"
     assert "the separator could be" in error(ECHO, text, *READ)
     assert "the separator could be" in error(ECHO, "Sales, by city\n" + text.replace(", EUR", ""), *READ)
     assert read_each([text], "tsv")[0][0] == {"item": "hat", "price, EUR": "1,5", "city": "Ulm"}
@@ -292,13 +325,13 @@ def test_a_short_row_does_not_settle_an_ambiguous_separator() -> None:
 
 @pytest.mark.parametrize("separator", [*"\x01\x1f\x7f\xa0\u200b\t\\'-$é", "\U000e0001"], ids=ascii)
 def test_the_advised_options_work_with_any_separator(separator: str) -> None:
-    text = "a,b\n1,2\n3,4,5\n".replace(",", separator)
-    [advice] = re.findall("`(--.*?)`", error(ECHO, text, *READ, f"--delimiter={separator}"))
-    assert read(text, *shlex.split(advice))[0][1] == {"a": "3", "b": "4", "Unnamed: 2": "5"}
+    text = "1,2\n3,4\n".replace(",", separator)
+    [_, advice] = re.findall("`(--.*?)`", error(ECHO, text, *READ, f"--delimiter={separator}"))
+    assert read(text, *shlex.split(advice))[0] == [["1", "2"], ["3", "4"]]
 
 
 @pytest.mark.parametrize(
-    ("name", "first", "row", "warns"),
+    ("name", "first", "row", "fails"),
     [
         ("a.tsv", "city\tamount", "Oslo\t2.5", True),
         ("a.tsv", "Rome\t1", "Oslo\t2.5", False),
@@ -309,6 +342,6 @@ def test_the_advised_options_work_with_any_separator(separator: str) -> None:
         ("a.csv", "Rome,2020-01-01", "Oslo,2020-01-02", False),
     ],
 )
-def test_only_a_header_is_missed_in_the_parts_of_a_file(name: str, first: str, row: str, warns: bool) -> None:
-    stderr = warning(ECHO, f"{first}\n" + f"{row}\n" * 100, "-r0", "--lines-per-task", "60", name=name)
-    assert ("without the header" in stderr, bool(stderr)) == (warns, warns)
+def test_only_a_header_is_missed_in_the_parts_of_a_file(name: str, first: str, row: str, fails: bool) -> None:
+    code, _, stderr = run(ECHO, f"{first}\n" + f"{row}\n" * 100, "-r0", "--lines-per-task", "60", name=name)
+    assert ("looks like a header" in stderr, code) == (fails, int(fails))

@@ -4,15 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from running import SUM, error, output, run, warning
+from running import SUM, error, output
 
 
-def test_a_failure_shows_the_warnings_before_it() -> None:
-    job = "def map(_, line): yield line, 1\ndef reduce(key, values): yield sum(values), max(values)"
-    assert "values = list(values)" in error(job, "a")
-
-
-def test_caches_constants_and_temporary_files_cause_no_warning() -> None:
+def test_caches_constants_and_temporary_files_are_allowed() -> None:
     job = """
         import configparser, logging, tempfile
         configparser.ConfigParser().read("optional.ini")
@@ -42,11 +37,11 @@ def test_caches_constants_and_temporary_files_cause_no_warning() -> None:
 def test_a_file_beside_the_job_is_named_until_it_is_shipped(found: str) -> None:
     Path("settings.ini").touch()
     job = f"import configparser, glob, pathlib\ndef map(path, line): yield str(bool({found}))"
-    assert "looks for settings.ini" in warning(job, "settings", "-r0")
+    assert "looks for settings.ini" in error(job, "settings", "-r0")
     assert output(job, None, "-r0", "--file", "settings.ini") == "True\n"
 
 
-def test_a_table_that_both_functions_load_causes_no_warning(place: list[str]) -> None:
+def test_a_table_that_both_functions_load_is_allowed(place: list[str]) -> None:
     job = """
         RATES = {}
         def load(): RATES or RATES.update(a=2)
@@ -64,7 +59,7 @@ def test_a_string_is_not_taken_for_a_file() -> None:
 
 def test_a_written_file_is_named(place: list[str]) -> None:
     job = "def map(path, line): print(line, file=open('rejected.txt', 'a'))"
-    assert "has written rejected.txt" in warning(job, "a", "-r0", *place)
+    assert "has written rejected.txt" in error(job, "a", "-r0", *place)
 
 
 def test_a_file_that_stays_open_is_flushed(tmp_path: Path) -> None:
@@ -92,9 +87,8 @@ def test_a_neighbour_hides_a_library_only_if_the_job_uses_its_names() -> None:
 def test_a_user_string_is_text_and_a_series_names_its_loss() -> None:
     job = "from collections import UserString as S\ndef map(_, line): yield from [(S(line), [S(line)]), S(line)]"
     assert output(job, "ab", "-r0") == 'ab\t["ab"]\nab\n'
-    _, stdout, stderr = run("import pandas\ndef map(_, line): yield pandas.Series({'a': 1, 'b': 2})", None, "-r0")
-    assert stdout == "1\t2\n"
-    assert "without its index" in stderr
+    job = "import pandas\ndef map(_, line): yield pandas.Series({'a': 1, 'b': 2})"
+    assert "lose the index" in error(job, None, "-r0")
 
 
 def test_the_thread_for_progress_runs_before_the_task_can_end() -> None:

@@ -47,6 +47,13 @@ pub fn cut_cursors(output: &str) -> String {
     cursor.replace_all(output, "$1").into_owned()
 }
 
+/// Adds the quotes that CSV output now has around an escaped formula.
+pub fn quote_formulas(line: &mut String) {
+    if let Some((cell, rest)) = line.split_once(',').filter(|_| line.starts_with("'=")) {
+        *line = format!("\"{cell}\",{rest}");
+    }
+}
+
 /// Removes the fields that releases up to 0.8.0 have added to their output for older programs.
 pub fn remove_old_fields(line: &mut String) {
     let Ok(recorded) = serde_json::from_str::<Value>(line) else { return };

@@ -19,7 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
-use crate::breaks::{cut_cursors, remove_old_fields, upgrade_command};
+use crate::breaks::{cut_cursors, quote_formulas, remove_old_fields, upgrade_command};
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
@@ -177,6 +177,10 @@ pub fn load(release: &Path, name: &str) -> Recording {
     for step in &mut recording.steps {
         if let Action::Shell(line) = &mut step.action {
             upgrade_command(line);
+            // A stored job keeps the Python code of its release.
+            if line.starts_with("cd local-") {
+                step.output.iter_mut().for_each(quote_formulas);
+            }
         }
     }
     // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.

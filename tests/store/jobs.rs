@@ -35,6 +35,7 @@ fn jobs_survive_random_faults() {
     let (mut failed_attempts, mut reopened, mut coordinator_elections) = (0, 0, 0);
     for seed in seeds(1) {
         let outcome = run_checked(&JobPlan::new(seed), "jobs_survive");
+        assert_eq!(outcome.repeated_reducers, 0, "seed {seed}");
         failed_attempts += outcome.failed_attempts;
         reopened += outcome.reopened;
         coordinator_elections += outcome.coordinator_elections;
@@ -49,6 +50,20 @@ fn jobs_survive_random_faults() {
         single || (failed_attempts > count && reopened > 0 && coordinator_elections > count),
         "{failed_attempts}, {reopened}, {coordinator_elections}"
     );
+}
+
+/// There are more reducers than slots, so that workers die when some reducers have finished.
+#[test]
+fn reducers_agree_on_random_keys_although_workers_are_killed() {
+    let mut repeating = 0;
+    for seed in seeds(1) {
+        let duration = Duration::from_millis(fastrand::Rng::with_seed(seed).u64(3000..6000));
+        let plan =
+            JobPlan { reduces: 40, duration, deaths: true, has_random_keys: true, ..JobPlan::quiet(seed) };
+        repeating += usize::from(run_checked(&plan, "random_keys").repeated_reducers > 0);
+    }
+    println!("{repeating} of {} seeds have repeated finished reducers", seeds(1).count());
+    assert!(repeating > 0 || seeds::chosen().is_some(), "no seed has repeated a finished reducer");
 }
 
 /// As long as one worker and a majority of the nodes live, every job ends within two minutes of virtual time.

@@ -70,5 +70,7 @@ pub const LOCK_KEYS: Level = CHECKED_ENTRIES;
 pub const IDENTITY: Level = CHECKED_ENTRIES;
 /// Lets the follower of an archive read the changes that a compaction has just removed.
 pub const COMPACTED_CHANGES: Level = CHECKED_ENTRIES;
+/// Workers read tables, exchange objects with jobs in Python, and know all encodings of the Encoding Standard.
+pub const PYTHON_OBJECTS: Level = CHECKED_ENTRIES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = CHECKED_ENTRIES;

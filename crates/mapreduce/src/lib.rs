@@ -10,13 +10,13 @@
 //! In reading order:
 //!
 //! * [`plan`], [`input`]: find the input files and objects of a job and cut them into splits.
-//!   `csv_input` cuts CSV files between their rows.
+//!   `table` reads CSV files, and cuts them between their rows.
 //! * [`job_files`]: the files of a job, and the working directories of its commands. `archive` unpacks archives.
 //!   `workspace`: the working directories of isolated jobs.
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
-//!   `python`: the runner of jobs in Python.
+//!   `python`: the runner of jobs in Python, and the objects that it exchanges with the engine.
 //! * `line_reader`, `decompress`, `codec_blocks`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them, and `external_sort` sorts the result.

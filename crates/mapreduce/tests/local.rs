@@ -337,6 +337,7 @@ fn unusual_inputs_are_read() {
     dir.write("in/no end", "the end");
     let mut job = dir.job("wc", &[], "in");
     job.reducers = Some(3);
+    job.allow_invalid_text();
     dir.run(job, &LocalOptions::default()).expect("it runs");
     assert_eq!(sorted(dir.output()), ["a\t1", "b\t1", "c\t1", "d\t1", "e\t1", "end\t1", "the\t1"]);
 

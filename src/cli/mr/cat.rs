@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use super::pipes;
 use super::reading::ReadingArgs;
-use super::{pipes, problems};
 use crate::cli::output::Output;
 use crate::mapreduce::cat::cat_with;
 use crate::node::exit::{self, Failure};
@@ -37,8 +37,7 @@ impl Args {
             out.raw(b"\n")
         });
         // Print the lines that were read before an error.
-        let skipped = out.flush().and(written)?;
-        problems::warn("skipped input files", &skipped);
+        out.flush().and(written)?;
         Ok(exit::OK)
     }
 }

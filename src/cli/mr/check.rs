@@ -12,13 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::pipes::{self, PrintedOutput};
-use super::python::PythonArgs;
-use super::reading::warn_about_input;
 use super::{local, problems, show};
 use crate::cli::output::{print, unwritable};
 use crate::cli::text::{Keep, counted, printable};
 use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::python::Python;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::{self, Failure};
 
@@ -80,12 +79,7 @@ impl Report {
 }
 
 /// Checks a job whose mapper is the check. Its output directory is replaced by a temporary one.
-pub(super) fn run(
-    mut job: Job,
-    python: &PythonArgs,
-    options: &LocalOptions,
-    json: bool,
-) -> Result<u8, Failure> {
+pub(super) fn run(mut job: Job, options: &LocalOptions, json: bool) -> Result<u8, Failure> {
     let scratch = options.scratch.as_deref();
     let _stdin = pipes::copy_stdin(&mut job.inputs, scratch)?;
     for input in &mut job.inputs {
@@ -95,10 +89,7 @@ pub(super) fn run(
     let directory = &temporary.path;
     job.output.directory.clone_from(directory);
     job.options.whole_files = true;
-    let reads_files = job.options.whole_bytes && !python.reads_csv();
-    let (inputs, skipped) =
-        sample::choose(&job, reads_files).map_err(|error| Failure::new(exit::REFUSED, error))?;
-    problems::warn("skipped input files", &skipped);
+    let inputs = sample::choose(&job).map_err(|error| Failure::new(exit::REFUSED, error))?;
 
     std::fs::create_dir(directory).map_err(|error| unwritable(Path::new(directory), &error))?;
     let create = |name: &str, text: String| {
@@ -108,6 +99,10 @@ pub(super) fn run(
     create("inputs.json", json!(inputs).to_string())?;
     let step = |name: &str, inputs: Vec<String>| -> Result<JobStatus, Failure> {
         let mut job = Job { inputs, exclude: Vec::new(), ..job.clone() };
+        if name == "compare" {
+            job.options.python = Some(Python::default());
+            job.options.encoding = None;
+        }
         job.output.directory = format!("{directory}/{name}");
         job.limits.split_bytes = Some(sample::TASK_BYTES);
         job.environment.push((DIRECTORY_VARIABLE.to_owned(), directory.clone()));
@@ -118,11 +113,15 @@ pub(super) fn run(
         inputs.iter().flat_map(|input| &input.files).map(|file| &file.path).collect();
     let mut warnings = Vec::new();
     if !files.is_empty() {
-        let sampled = step("sample", files.into_iter().cloned().collect())?;
-        problems::warn("damaged input files, read up to the damage", &sampled.damaged);
-        warn_about_input(&sampled.counters, true);
-        problems::warn_of_commands(&sampled);
-        warnings = show::warnings(&sampled);
+        match step("sample", files.into_iter().cloned().collect()) {
+            Ok(sampled) => {
+                problems::warn("damaged input files, read up to the damage", &sampled.damaged);
+                problems::warn_of_commands(&sampled);
+                warnings = show::warnings(&sampled);
+            }
+            Err(failure) if failure.code == exit::REFUSED => drop(create("error", failure.message)?),
+            Err(failure) => return Err(failure),
+        }
     }
     // A job without input would have no task.
     let compared = step("compare", vec![create("unread", "text".to_owned())?])?;

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::pipes::{self, PrintedOutput};
-use super::reading::warn_about_input;
 use super::{buckets, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{print, warn};
@@ -42,7 +41,6 @@ fn await_shared_output(
 ) -> Result<u8, Failure> {
     let JobSummary { output, status, .. } = cluster.run(async |client| submit::wait(client, job).await)?;
     problems::warn_of_commands(&status);
-    warn_about_input(&status.counters, true);
     let files = match (BucketOutput::at(&output), replacement) {
         (Some(bucket), _) => buckets::collect(&bucket, &status)?,
         (None, Some(replacement)) if replacement.is_ready() => {
@@ -93,7 +91,6 @@ pub(super) fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<Path
     let replacement = replacement.filter(|_| is_to_place);
     if let Some(replacement) = replacement.as_ref().filter(|it| it.is_ready()) {
         problems::warn_of_commands(&summary.status);
-        warn_about_input(&summary.status.counters, true);
         return print_collected(job, &place, &replacement.complete(input_bytes, warn)?, cluster.json);
     }
     let is_printed = output.as_deref().is_some_and(pipes::is_stdout);
@@ -112,7 +109,6 @@ pub(super) fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<Path
         // The output is complete, so the command succeeds even if the cluster does not answer any more.
         if let Ok(summary) = client.job(job).await {
             problems::warn_of_commands(&summary.status);
-            warn_about_input(&summary.status.counters, true);
             counters = summary.status.counters;
         }
         Ok(files)

@@ -32,7 +32,7 @@ pub(super) struct WorkArgs {
     /// Maximum number of lines of a map task, for few lines that take long
     #[arg(long, value_name = "N", conflicts_with = "split")]
     lines_per_task: Option<u64>,
-    /// Never divide a file, for records that span lines, such as CSV with line breaks between quotes
+    /// Never divide a file, for records that span lines, or for a mapper that remembers earlier records
     #[arg(long, conflicts_with = "lines_per_task")]
     whole_files: bool,
     /// Leave out input files whose name, or path below the input, matches this pattern. Can be repeated
@@ -41,9 +41,9 @@ pub(super) struct WorkArgs {
     /// Use the lines before the damage if a compressed file is damaged, instead of failing
     #[arg(long)]
     allow_damaged: bool,
-    /// Fail if a file in an input directory, or a match of a pattern, cannot be read, instead of skipping it
-    #[arg(long, conflicts_with = "allow_damaged")]
-    strict_input: bool,
+    /// Fail if a file in an input directory, or a match of a pattern, cannot be read. This is the default
+    #[arg(long = "strict-input", id = "strict_input", conflicts_with = "allow_damaged")]
+    _strict_input: bool,
     /// Compress map output, for slow disks and networks
     #[arg(long)]
     compress: bool,
@@ -80,9 +80,7 @@ impl WorkArgs {
         }
         job.exclude.clone_from(&self.exclude);
         job.allow_damaged = self.allow_damaged;
-        let &Self { compress_output: codec, strict_input, .. } = self;
-        job.options.codec = codec;
-        job.options.strict_input = strict_input;
+        job.options.codec = self.compress_output;
         job.limits.split_bytes = self.split;
         job.limits.lines_per_task = self.lines_per_task;
         if self.whole_files {

@@ -6,7 +6,7 @@ use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::counters::{DROPPED_COUNTERS, MAX_NAMES, TASK};
 use crate::logic::mapreduce::problems::FileProblems;
 
-/// Prints a warning with the first files, if there are any. `what` describes them, such as `skipped input files`.
+/// Prints a warning with the first files, if there are any. `what` describes them, such as `damaged input files`.
 pub(super) fn warn(what: &str, files: &FileProblems) {
     if files.count > 0 {
         output::warn(text(what, files));

@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::functions::{Task, command, quote};
 use crate::cli::output::warn;
-use crate::logic::mapreduce::csv_split::CsvSplit;
 use crate::logic::mapreduce::job::Job;
-use crate::logic::mapreduce::options::KEY_VARIANT;
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::logic::mapreduce::partition::Partitioning;
+use crate::logic::mapreduce::python::{self, Python, TableRules};
+use crate::mapreduce::input::names;
 use crate::mapreduce::python::{CHECK, RUNNER, START, add_neighbours, maps_files};
 use crate::node::exit::Failure;
 
@@ -41,8 +41,7 @@ enum OutputFormat {
     Jsonl,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Quoting {
     Strict,
     Lenient,
@@ -70,9 +69,15 @@ pub(super) struct PythonArgs {
     /// Give map also the rows of CSV input whose fields are all blank
     #[arg(long, help_heading = HEADING)]
     keep_blank_rows: bool,
-    /// Divide large CSV files among the tasks. Then map must not depend on earlier rows
+    /// Give map also the rows of CSV input that are longer than the header, or may be notes, totals or further headers
+    #[arg(long, help_heading = HEADING)]
+    all_rows: bool,
+    /// Divide CSV files among the tasks even if they are small, or if there are enough files for all slots
     #[arg(long, conflicts_with = "whole_files", help_heading = HEADING)]
     split_csv: bool,
+    /// Maximum number of records in a call of map_batch [default: 1000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = HEADING)]
+    batch_size: Option<u32>,
     /// Skip and name up to N lines of JSON or rows of CSV that cannot be parsed, in the whole job [default: 0]
     #[arg(long, value_name = "N", overrides_with = "skip_bad_records", help_heading = HEADING)]
     skip_bad_records: Option<u64>,
@@ -118,13 +123,10 @@ impl PythonArgs {
             return Ok(());
         }
         Err(Failure::usage(
-            "--format, --delimiter, --header-line, --quoting, --keep-blank-rows, --split-csv, --output-format, \
-             --keep-formulas, --python, --inline and --check are only for Python files; leave them out",
+            "--format, --delimiter, --header-line, --quoting, --keep-blank-rows, --all-rows, --split-csv, \
+             --batch-size, --output-format, --keep-formulas, --python, --inline and --check are only for Python \
+             files; leave them out",
         ))
-    }
-
-    pub(super) fn reads_csv(&self) -> bool {
-        self.format == Some(Format::Csv)
     }
 
     /// Returns the number of bad records that a job may skip. Formats other than CSV and JSON Lines only get a warning,
@@ -146,16 +148,17 @@ impl PythonArgs {
     pub(super) fn apply(&self, path: &Path, name: &str, job: &mut Job) -> Result<Vec<OwnedFd>, Failure> {
         let format = self.format.unwrap_or(if maps_files(path) { Format::File } else { Format::Lines });
         let options = job.options.clone();
-        let whole_bytes = matches!(format, Format::Csv | Format::File);
+        let reads_files = matches!(format, Format::Csv | Format::File);
         let mistakes = [
             (format != Format::Csv && self.delimiter.is_some(), "--delimiter needs --format csv"),
             (format != Format::Csv && self.header_line.is_some(), "--header-line needs --format csv"),
             (format != Format::Csv && self.quoting.is_some(), "--quoting needs --format csv"),
             (format != Format::Csv && self.keep_blank_rows, "--keep-blank-rows needs --format csv"),
+            (format != Format::Csv && self.all_rows, "--all-rows needs --format csv"),
             (format != Format::Csv && self.split_csv, "--split-csv needs --format csv"),
             (
-                self.split_csv && job.limits.lines_per_task.is_some(),
-                "--split-csv divides by size; use --split instead of --lines-per-task",
+                format == Format::Csv && job.limits.lines_per_task.is_some(),
+                "CSV is divided by size; use --split instead of --lines-per-task",
             ),
             (
                 self.keep_formulas && self.output_format != Some(OutputFormat::Csv),
@@ -167,27 +170,20 @@ impl PythonArgs {
                 "map_file gets bytes; leave out --encoding",
             ),
             (
-                whole_bytes && job.limits.lines_per_task.is_some(),
+                reads_files && job.limits.lines_per_task.is_some(),
                 "this job reads whole files; leave out --lines-per-task",
             ),
-            (whole_bytes && job.allow_damaged, "this job reads whole files; leave out --allow-damaged"),
+            (reads_files && job.allow_damaged, "this job reads whole files; leave out --allow-damaged"),
         ];
         if let Some((_, text)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
             return Err(Failure::usage(text));
         }
         let max_bad_records = self.max_bad_records(format);
-        // A check reads only the start of a file, and divides that itself.
-        let csv_split = (self.split_csv && !self.check).then(|| CsvSplit {
-            delimiter: self.delimiter,
-            header_line: self.header_line.unwrap_or(0).into(),
-            ignores_quotes: self.quoting == Some(Quoting::None),
-            // A mapper continues after a row that it skips, so the search for split points must also accept such rows.
-            is_lenient: self.quoting == Some(Quoting::Lenient) || max_bad_records.is_some(),
-            ..CsvSplit::default()
-        });
-        job.options.whole_bytes = whole_bytes;
-        job.options.whole_files |= whole_bytes;
-        job.options.csv_split = csv_split;
+        let table = (format == Format::Csv).then(|| self.table_rules());
+        job.options.python = Some(Python { table, named_inputs: take_names(&mut job.inputs)? });
+        job.options.whole_bytes = format == Format::File;
+        job.options.whole_files |= format == Format::File || self.inline;
+        job.options.lines_are_records = matches!(self.format, Some(Format::Lines | Format::Jsonl));
         job.options.max_bad_records = max_bad_records;
         let named_files = job.files.len();
         add_neighbours(path, &mut job.files);
@@ -203,12 +199,9 @@ impl PythonArgs {
         let terminal = if self.inline { share_terminal()? } else { Vec::new() };
         let descriptors: Vec<_> = terminal.iter().map(AsRawFd::as_raw_fd).collect();
         let settings = json!({
-            "format": format, "delimiter": self.delimiter, "header_line": self.header_line,
-            "encoding": options.encoding.unwrap_or_default().name(), "row_limit": job.limits.max_record_bytes,
+            "format": format, "batch_size": self.batch_size, "skip_bad_records": max_bad_records,
             "output_format": self.output_format, "keep_formulas": self.keep_formulas, "reverse": job.order.reverse,
-            "quoting": self.quoting, "keep_blank_rows": self.keep_blank_rows, "split_csv": self.split_csv,
-            "skip_bad_records": max_bad_records,
-            "whole_files": options.whole_files || self.inline, "neighbours": neighbours,
+            "whole_files": options.whole_files, "neighbours": neighbours,
             "reducers": job.reducers, "header": options.header,
             "job_path": path.to_string_lossy(), "caller": std::env::current_dir().unwrap_or_default().to_string_lossy(),
             "terminal": self.inline.then(|| json!({"descriptors": descriptors, "parent": std::process::id()})),
@@ -226,14 +219,27 @@ impl PythonArgs {
         } else {
             job.mapper = run(Task::Map.name());
             job.reducer = run(Task::Reduce.name());
-            if job.partitioning == Partitioning::Hash {
-                job.partitioning = Partitioning::Fields { separator: KEY_VARIANT, first: 1 };
-            }
         }
         if self.inline || self.check {
             make_one_task(job);
         }
         Ok(terminal)
+    }
+
+    fn table_rules(&self) -> TableRules {
+        TableRules {
+            delimiter: self.delimiter,
+            header_line: self.header_line.map(u64::from),
+            quoting: self.quoting.map(|quoting| match quoting {
+                Quoting::Strict => python::Quoting::Strict,
+                Quoting::Lenient => python::Quoting::Lenient,
+                Quoting::None => python::Quoting::None,
+            }),
+            keeps_blank_rows: self.keep_blank_rows,
+            keeps_all_rows: self.all_rows,
+            divides_all: self.split_csv,
+            ..TableRules::default()
+        }
     }
 
     fn interpreter(&self) -> Result<String, Failure> {
@@ -243,6 +249,20 @@ impl PythonArgs {
             name => Ok(name.as_deref().unwrap_or("python3").to_owned()),
         }
     }
+}
+
+/// Removes the names from the inputs `NAME=PATH`, and returns them with their absolute paths.
+fn take_names(inputs: &mut [String]) -> Result<Vec<(String, String)>, Failure> {
+    let mut named = Vec::new();
+    for input in inputs {
+        let Some((name, path)) = names::split(input) else { continue };
+        if super::pipes::is_stdin(path) {
+            return Err(Failure::usage("standard input cannot have a name; save it in a file"));
+        }
+        named.push((name.to_owned(), super::run::absolute(path)?));
+        *input = path.to_owned();
+    }
+    Ok(named)
 }
 
 /// Lets one attempt of one mapper do the whole job.

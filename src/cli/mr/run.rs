@@ -10,7 +10,7 @@ use super::functions::{ApplicationParser, Functions, is_python};
 use super::options::WorkArgs;
 use super::pipes::{self, PrintedOutput};
 use super::python::{self, PythonArgs};
-use super::reading::{ReadingArgs, warn_about_input};
+use super::reading::ReadingArgs;
 use super::{buckets, check, files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{print, warn};
@@ -44,8 +44,9 @@ _SUCCESS when the output is complete. If the job fails or is interrupted, the di
 A job on a cluster continues after an interruption; `quorate mr collect` fetches its output.
 
 A Python file defines map(path, line) and reduce(key, values), and may define combine(key, values).
-Each of them yields pairs of a key and a value. map_file(path, file) can replace map, and gets
-each whole file. The last function may also yield a row of any length, or a line as a string.
+Each of them yields pairs of a key and a value. map_batch(path, records) can replace map, and gets
+lists of records; map_file(path, file) gets each whole file. The last function may also yield a row
+of any length, or a line as a string.
 
 A mapper command reads the lines of the input and writes lines KEY TAB VALUE. The reducer reads
 these lines, sorted by key, and writes the output. If a command exits with a code other than 0, its
@@ -58,7 +59,7 @@ mapreduce_job_name, mapreduce_job_maps, mapreduce_job_reduces.
 Examples:
   quorate mr run job.py --input books --output counts
   quorate mr run job.py --format csv --input sales.csv --output totals --output-format csv --overwrite
-  quorate mr run job.py --format csv --split-csv --input large.csv --output totals
+  quorate mr run join.py --format csv --input users=users.csv --input orders=orders --output joined
   quorate mr run job.py --check --input books
   quorate mr run job.py --inline --input sample.txt --output -
   quorate mr run wc --input 'books/*.txt' --output counts
@@ -91,7 +92,7 @@ pub(super) struct Args {
 
     /// File, directory, quoted pattern such as 'books/*.txt', or object (s3://bucket/key); compressed files are
     /// decompressed. Can be repeated. All workers of a cluster must find it under the same path. - is standard
-    /// input
+    /// input. With NAME=PATH, the functions of a Python file find NAME in path.input
     #[arg(long, short, required = true, value_name = "PATH", help_heading = "Files")]
     input: Vec<String>,
     /// Directory on this machine, or URL (s3://bucket/out), for the output; it must not exist. - is standard output
@@ -236,7 +237,7 @@ impl Args {
     pub(super) fn run_with(self, functions: Option<&Functions<'_>>) -> Result<u8, Failure> {
         let (mut job, _terminal) = self.job(functions)?;
         if self.python.check {
-            return check::run(job, &self.python, &self.local_options(), self.cluster.json);
+            return check::run(job, &self.local_options(), self.cluster.json);
         }
         self.check_pipes()?;
         let scratch = self.scratch.as_deref();
@@ -280,7 +281,6 @@ impl Args {
             (Some(finished), report)
         } else {
             let report = local::run_locally(job, &self.local_options(), !self.python.inline, &mut |_| true)?;
-            problems::warn("skipped input files", &report.skipped);
             (None, report)
         };
         if let Some(replacement) = &in_bucket {
@@ -295,7 +295,6 @@ impl Args {
             }
         }
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
-        warn_about_input(&report.status.counters, true);
         problems::warn_of_commands(&report.status);
         if let Some(printed) = printed {
             return printed.print(&report.status.counters);
@@ -345,8 +344,8 @@ impl Args {
             }
         };
         job.output.shared = (self.shared_output || is_url(&self.output)).then(|| fastrand::u64(..));
-        let JobOptions { header, cr_ends_lines, encoding, .. } = self.reading.options();
-        job.options = JobOptions { header, cr_ends_lines, encoding, ..job.options };
+        let JobOptions { header, cr_ends_lines, encoding, allows_invalid_text, .. } = self.reading.options();
+        job.options = JobOptions { header, cr_ends_lines, encoding, allows_invalid_text, ..job.options };
         self.apply_key_fields(&mut job)?;
         self.work.apply(&mut job);
         let inherited = functions.map(|functions| functions.apply(&mut job, &self.python)).transpose()?;

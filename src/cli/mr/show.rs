@@ -11,7 +11,7 @@ use super::submit::Finished;
 use crate::cli::text::{Keep, age_text, counted, printable, size_text};
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress, StandardError, Wait};
 use crate::logic::mapreduce::counters::{
-    BAD_RECORD, OUTPUT_BYTES, OUTPUT_RECORDS, SKIPPED_BAD_RECORDS, TASK,
+    BAD_RECORD, CSV_COLUMNS, OUTPUT_BYTES, OUTPUT_RECORDS, SKIPPED_BAD_RECORDS, TASK,
 };
 use crate::logic::mapreduce::job::{Form, Output};
 use crate::logic::mapreduce::problems::FileProblems;
@@ -22,10 +22,8 @@ use crate::messages::mapreduce::JobSummary;
 use crate::node::mapreduce::collect::no_output;
 
 /// A counter whose group begins with this is a warning: the rest of the group is the problem, and its name the remedy.
-/// So nodes of all releases keep it, and keep it once. A problem that ends with a colon is followed by the count.
+/// A problem that ends with a colon is followed by the count. Only jobs in Python from 0.8.0 report such counters.
 const WARNING: &str = "warning: ";
-/// The counters of this group are named after the columns of the CSV files that the tasks of a Python job have written.
-const COLUMNS: &str = "columns of CSV output";
 
 /// Returns the warnings of a job's commands.
 pub(super) fn warnings(status: &JobStatus) -> Vec<String> {
@@ -37,15 +35,7 @@ pub(super) fn warnings(status: &JobStatus) -> Vec<String> {
             format!("{problem}; {remedy}")
         })
     });
-    let mut columns =
-        status.counters.iter().filter(|(group, ..)| *group == COLUMNS).map(|(_, names, _)| names);
-    let difference = columns.next().zip(columns.next()).map(|(first, second)| {
-        format!(
-            "the columns of the output files differ: one has {first}, and another {second}; for one table, give all \
-             rows the same columns"
-        )
-    });
-    reported.chain(difference).chain(bad_records(status)).collect()
+    reported.chain(bad_records(status)).collect()
 }
 
 /// Returns a warning for each skipped record that has a name, and one with the number of all.
@@ -194,7 +184,7 @@ pub(super) fn counters(status: &JobStatus) -> BTreeMap<&str, BTreeMap<&str, Valu
 
 fn counter_lines(status: &JobStatus) -> String {
     let mut text = String::new();
-    let is_warning = |group: &str| group.starts_with(WARNING) || group == COLUMNS || group == BAD_RECORD;
+    let is_warning = |group: &str| group.starts_with(WARNING) || group == CSV_COLUMNS || group == BAD_RECORD;
     for (group, names) in counters(status).into_iter().filter(|(group, _)| !is_warning(group)) {
         text.extend(
             names.iter().map(|(name, number)| format!("\n  {}: {} = {number}", field(group), field(name))),

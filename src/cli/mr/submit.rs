@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::local::progress_summary;
-use super::{buckets, collect, problems};
+use super::{buckets, collect};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::print;
 use crate::cli::progress::Progress;
@@ -195,7 +195,6 @@ async fn prepare(client: &Client, job: Job) -> Result<Plan, Failure> {
             None => tokio::time::sleep(PLAN_INTERVAL).await,
         }
     };
-    problems::warn("skipped input files", &plan.skipped);
     client.with_deadline(UPLOAD_TIMEOUT).upload_files(plan.setup.shipped.upload, &files).await?;
     Ok(plan)
 }

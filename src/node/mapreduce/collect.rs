@@ -207,6 +207,8 @@ async fn collect_with(
     let disk = Background::start("collect")
         .map_err(|error| CollectError::Failed(format!("cannot start a thread: {error}")))?;
     let mut files: Vec<PathBuf> = Vec::new();
+    // The checksums of these files.
+    let mut checksums: Vec<u64> = Vec::new();
     let mut failures = 0;
     loop {
         let (parts, naming) = client.job_named_parts(job).await?;
@@ -222,6 +224,10 @@ async fn collect_with(
                 continue;
             }
         }
+        // If a repeated map task gave other output, all reducers have run again.
+        let unchanged = checksums.iter().zip(&parts).take_while(|(own, part)| **own == part.checksum).count();
+        files.truncate(unchanged);
+        checksums.truncate(unchanged);
         // Once the parts are here, the output must not depend on an answer of the cluster.
         let headers = match parts.len() {
             0 | 1 => 0,
@@ -235,6 +241,7 @@ async fn collect_with(
             match fetched.await.unwrap_or_else(panicked) {
                 Ok(file) => {
                     files.push(file);
+                    checksums.push(part.checksum);
                     failures = 0;
                 }
                 Err(FetchError::Task(failure)) => return Err(local_error(job, &failure)),

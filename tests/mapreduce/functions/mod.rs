@@ -263,12 +263,18 @@ fn an_error_shows_where_it_was_raised_and_the_line_or_key() {
         if language == Language::Python {
             fails(
                 "0",
-                &["Traceback", "in fail_map", "1 // int(line)", "ZeroDivisionError", "input/1.txt: '0'"],
+                &[
+                    "Traceback",
+                    "in fail_map",
+                    "1 // int(line)",
+                    "ZeroDivisionError",
+                    "input/1.txt, line 2: '0'",
+                ],
             );
             fails("2", &["in fail_reduce", "in reduce, at the key '2'"]);
-            fails("exit", &["SystemExit", "input/1.txt: 'exit'"]);
-            fails("background", &["Traceback", "ValueError", "input/1.txt: 'background'"]);
-            fails("set", &["a key cannot be of type set", "input/1.txt: 'set'"]);
+            fails("exit", &["SystemExit", "input/1.txt, line 2: 'exit'"]);
+            fails("background", &["Traceback", "ValueError", "input/1.txt, line 2: 'background'"]);
+            fails("set", &["a key cannot be of type set", "input/1.txt, line 2: 'set'"]);
         } else {
             fails("0", &["jobs.rs:", "divide by zero", "input/1.txt: \"0\""]);
             fails("2", &["jobs.rs:", "in reduce, at the key \"2\""]);
@@ -320,11 +326,12 @@ fn a_closure_that_emits_steadily_reports_progress() {
     if !Language::Rust.is_available() {
         return;
     }
-    let dir = directory_with(["line\n"]);
+    // A frame: the lengths of the path and of the lines, and both.
+    let dir = directory_with(["1 5\naline\n"]);
     let mut task = Command::new("sh")
         .args(["-c", "exec \"$0\" --quorate-task map 3<input/0.txt 4>/dev/null"])
         .arg(example("test_jobs"))
-        .envs([("JOB", "steady"), ("mapreduce_map_input_file", "input/0.txt")])
+        .env("JOB", "steady")
         .stderr(Stdio::piped())
         .current_dir(dir.path())
         .spawn()
@@ -335,42 +342,6 @@ fn a_closure_that_emits_steadily_reports_progress() {
     task.kill().expect("it is a child");
     task.wait().expect("it ends");
     assert_eq!(reports, 3);
-}
-
-/// Workers of earlier releases ignore the option for frames, and run such a job like any other with commands.
-#[test]
-fn mappers_also_accept_the_plain_lines_of_one_file() {
-    let dir = directory_with(["a b\n", "b\n"]);
-    let descriptors = "3<&0 4>&1 </dev/null >&2";
-    let input = dir.path().canonicalize().expect("it exists").join("input");
-    let expected = format!("a\t[\"{0}/0.txt\"]\nb\t[\"{0}/0.txt\",\"{0}/1.txt\"]\n", input.display());
-    for language in Language::all() {
-        let line = |task: &str| match language {
-            Language::Python => format!("QUORATE_RUNNER= python3 runner.py {task} jobs.py {descriptors}"),
-            Language::Rust => {
-                format!("'{}' --quorate-task {task} {descriptors}", example("test_jobs").display())
-            }
-        };
-        let mut command = Command::new(binary());
-        command.args([
-            "mr",
-            "run",
-            "--env",
-            "JOB=index",
-            "--mapper",
-            &line("map"),
-            "--reducer",
-            &line("reduce"),
-        ]);
-        for file in [
-            "crates/mapreduce/src/engine/python/runner.py",
-            "crates/mapreduce/src/engine/python/_quorate_job",
-            "tests/python-jobs/jobs.py",
-        ] {
-            command.arg("--file").arg(project_file(file));
-        }
-        assert_eq!(succeed(&mut in_directory(command, dir.path())), expected, "{language:?}");
-    }
 }
 
 #[test]

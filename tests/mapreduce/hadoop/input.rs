@@ -75,16 +75,16 @@ fn input_that_cannot_be_read_fails_the_job() {
 }
 
 #[test]
-fn mr_run_skips_such_input_unless_it_is_strict() {
+fn mr_run_refuses_such_input_unless_it_is_excluded() {
     let shell = HadoopShell::new("");
     shell.write("d/a.snappy", bytes("00000002000000040204620a"));
     shell.write("d/frames.lz4", bytes("04224d186440a702000080620a00000000"));
-    let (code, _, log) = mr_run(&shell, "-i d");
-    assert!(code == Some(0) && log.contains("skipped input files: 1"), "{log}");
-    assert_eq!(crate::text::sorted_output(&shell.path("out")), "b\n");
-    let (code, _, log) = mr_run(&shell, "-i d --strict-input");
-    assert!(code == Some(1) && log.contains("d/frames.lz4") && !shell.path("out").exists(), "{log}");
+    for options in ["-i d", "-i d --strict-input"] {
+        let (code, _, log) = mr_run(&shell, options);
+        assert!(code == Some(1) && log.contains("d/frames.lz4") && !shell.path("out").exists(), "{log}");
+    }
     assert_eq!(mr_run(&shell, "-i d --strict-input --exclude *.lz4").0, Some(0));
+    assert_eq!(crate::text::sorted_output(&shell.path("out")), "b\n");
 }
 
 #[cfg(feature = "object-store")]
@@ -105,9 +105,10 @@ fn objects_are_told_from_frames_with_the_same_suffix() {
         lines += 1;
         Ok(())
     };
-    let skipped =
-        quorate::internal::mapreduce::cat::cat(&["memory://codecs".into()], None, |text| text, count);
-    assert_eq!((skipped.map(|skipped| skipped.count), lines), (Ok(2), 6));
+    let found = find(&["memory://codecs".into()], &[]).expect("found");
+    let readable: Vec<String> = found.files.into_iter().map(|file| file.path).collect();
+    let read = quorate::internal::mapreduce::cat::cat(&readable, None, |text| text, count);
+    assert_eq!((read, found.skipped.count, lines), (Ok(()), 2, 6));
     assert!(find(&["memory://codecs/a.lz4".into()], &[]).is_err_and(|error| error.contains("unsupported")));
 }
 

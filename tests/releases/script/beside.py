@@ -32,7 +32,8 @@ def check(old: Program, new: Program) -> None:
                 if old.has_level_6:
                     use_history(cluster, clients)
                     run_job_with_options(cluster, clients)
-                if old.has_python_jobs:
+                # The changelog says that jobs in Python need upgraded workers.
+                if old.has_python_jobs and nodes is new:
                     run_job(cluster, clients, "python-counts", str(clients.source / "examples/word_count.py"))
                 administer(cluster, clients)
             print(f"ok: clients of {clients.name} with nodes of {nodes.name}, shards: {shards}", flush=True)

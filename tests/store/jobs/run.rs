@@ -52,6 +52,8 @@ pub struct JobPlan {
     pub deaths: bool,
     /// A fault that the job must survive with the default number of attempts. Attempts do not fail at random then.
     pub trouble: Option<Trouble>,
+    /// Whether a repeated map task has other output.
+    pub has_random_keys: bool,
 }
 
 /// A single fault of the workers.
@@ -87,6 +89,7 @@ impl JobPlan {
             outage: None,
             deaths: false,
             trouble: None,
+            has_random_keys: false,
         }
     }
 
@@ -114,6 +117,8 @@ pub struct JobOutcome {
     pub lost_attempts: u64,
     /// The number of outputs that were lost after their task had finished.
     pub reopened: u64,
+    /// The number of finished reducers that were repeated, because a map task gave other output.
+    pub repeated_reducers: u64,
     /// The number of times that a node became coordinator.
     pub coordinator_elections: u64,
     /// Whether the first job was still running at the time of the deaths.
@@ -158,6 +163,7 @@ async fn execute(plan: &JobPlan, pool: &Rc<WorkerPool>, nemesis: &Nemesis) -> Jo
         spawn_local(interrupt_coordinator(cluster.clone(), outage, after, time));
     }
     pool.flaky.set(plan.trouble.is_none());
+    pool.has_random_keys.set(plan.has_random_keys);
     match plan.trouble {
         Some(Trouble::Input(time)) => drop(spawn_local(interrupt_input(pool.clone(), time))),
         Some(Trouble::UnreachableWorker) => {
@@ -334,7 +340,7 @@ async fn run_job(pool: Rc<WorkerPool>, plan: Plan) -> Result<Report, Box<dyn Err
 }
 
 async fn collect(pool: &WorkerPool, client: &Client, job: JobId) -> Result<Vec<Output>, Box<dyn Error>> {
-    let mut found: Vec<Output> = Vec::new();
+    let mut found: Vec<(u64, Output)> = Vec::new();
     loop {
         let (parts, _) = client.job_parts(job).await?;
         if parts.is_empty() {
@@ -344,10 +350,13 @@ async fn collect(pool: &WorkerPool, client: &Client, job: JobId) -> Result<Vec<O
             }
             continue;
         }
-        while let Some(OutputPart { location, .. }) = parts.get(found.len()) {
+        found.truncate(
+            found.iter().zip(&parts).take_while(|((checksum, _), part)| *checksum == part.checksum).count(),
+        );
+        while let Some(OutputPart { location, checksum, .. }) = parts.get(found.len()) {
             let work = Work { job, attempt: location.attempt };
             match pool.fetch(work, &location.address, None).await {
-                Ok(part) => found.push(part),
+                Ok(part) => found.push((*checksum, part)),
                 Err(error) => {
                     client.job_part_missing(work, format!("{error:?}")).await?;
                     break;
@@ -355,14 +364,18 @@ async fn collect(pool: &WorkerPool, client: &Client, job: JobId) -> Result<Vec<O
             }
         }
         if found.len() == parts.len() {
-            return Ok(found);
+            return Ok(found.into_iter().map(|(_, part)| part).collect());
         }
     }
 }
 
-/// Checks that each reduce task has read the output of each map task exactly once, and checks the history.
+/// Checks that each reduce task has read the same output of each map task, exactly once, and checks the history.
 fn check_output(plan: &JobPlan, report: &Report, outcome: &mut JobOutcome) -> Result<(), String> {
-    let expected = vec![Output::from_iter(0..plan.maps); plan.reduces as usize];
+    let checksums = report.parts.iter().flatten().map(|(_, checksum)| *checksum);
+    let expected = vec![
+        Output::from_iter((0..plan.maps).zip(checksums.chain(std::iter::repeat(0))));
+        plan.reduces as usize
+    ];
     if report.parts != expected {
         return Err(format!("the output is {:?}, expected {expected:?}", report.parts));
     }
@@ -390,7 +403,8 @@ fn check_output(plan: &JobPlan, report: &Report, outcome: &mut JobOutcome) -> Re
                 attempt.number == *number && !finished.contains(&task)
             }
             JobEvent::Done { .. } => finished.insert(task),
-            JobEvent::Reopened { .. } => {
+            JobEvent::Reopened { why, .. } => {
+                outcome.repeated_reducers += u64::from(why.contains("other output"));
                 outcome.reopened += 1;
                 finished.remove(&task)
             }

@@ -60,6 +60,8 @@ pub struct WorkerPool {
     pub input_failures: Cell<u64>,
     /// Whether attempts fail at random.
     pub flaky: Cell<bool>,
+    /// Whether each attempt of a map task has other output, as with random keys.
+    pub has_random_keys: Cell<bool>,
     random: RefCell<fastrand::Rng>,
 }
 
@@ -84,8 +86,8 @@ pub struct Disk {
     pub full: bool,
 }
 
-/// The numbers of the map tasks from which an output was made.
-pub type Output = Vec<u32>;
+/// The numbers of the map tasks from which an output was made, each with the checksum of its output.
+pub type Output = Vec<(u32, u64)>;
 
 impl WorkerPool {
     pub fn start(cluster: &Cluster, mut random: fastrand::Rng) -> Rc<WorkerPool> {
@@ -107,6 +109,7 @@ impl WorkerPool {
             input_down: Cell::new(false),
             input_failures: Cell::new(0),
             flaky: Cell::new(true),
+            has_random_keys: Cell::new(false),
             random: RefCell::new(random),
         });
         pool.workers.iter().for_each(|worker| pool.start_worker(worker));
@@ -279,7 +282,10 @@ impl SimExecutor {
                 return Err(TaskFailure::machine("the input is not available").into());
             }
             counters.add("sim", "maps", 1);
-            vec![work.attempt.task.index]
+            vec![(
+                work.attempt.task.index,
+                if self.pool.has_random_keys.get() { self.pool.draw() } else { 1 },
+            )]
         } else {
             self.reduce(work.job, sources, control).await?
         };
@@ -287,8 +293,9 @@ impl SimExecutor {
         if disk.full {
             return Err(TaskFailure::machine("the disk is full").into());
         }
+        let checksum = output.iter().fold(0, |sum, (_, checksum)| checksum.wrapping_add(sum));
         disk.outputs.insert(work, output);
-        Ok(TaskResult { bytes: 1, counters, ..TaskResult::default() })
+        Ok(TaskResult { bytes: 1, checksum, counters, ..TaskResult::default() })
     }
 
     async fn reduce(

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 use super::function::{Emit, FunctionResult, Functions, Mapper, Record, Reducer, Values, number};
-use crate::logic::counters::TASK;
+use super::line_reader::Content;
 use crate::logic::job::{Function, Job};
 use crate::logic::partition::Partitioning;
-use crate::logic::reading::LINES_NOT_UTF8;
 use quorate_logic::kv::quoted;
 
 /// The names that [`job`] accepts.
@@ -63,15 +62,23 @@ pub(super) fn register(functions: &mut Functions) {
     functions.reducer("pairs", without_arguments(|| Pairs));
 }
 
-/// Calls `each` for each word, which is a maximal sequence of letters with their combining marks. Returns whether the
-/// line is UTF-8. Bytes that are not valid UTF-8 are not letters.
+/// Returns what a mapper needs of its lines.
+pub(super) fn content(mapper: &str, args: &[String]) -> Content {
+    match mapper {
+        "grep" if args.iter().all(|pattern| pattern.is_ascii()) => Content::Ascii,
+        "wc" | "indexer" | "grep" => Content::Utf8,
+        _ => Content::Bytes,
+    }
+}
+
+/// Calls `each` for each word, which is a maximal sequence of letters with their combining marks. Bytes that are not
+/// valid UTF-8 are not letters.
 #[inline]
-fn words<'a>(line: &'a [u8], mut each: impl FnMut(&'a [u8])) -> bool {
-    let mut seen = NonAscii { end: 0, is_valid: true };
+fn words<'a>(line: &'a [u8], mut each: impl FnMut(&'a [u8])) {
     let mut at = 0;
     while at < line.len() {
         let start = at;
-        while let Some(length) = letter(line, start, at, &mut seen) {
+        while let Some(length) = letter(line, start, at) {
             at += length;
         }
         if at > start {
@@ -79,38 +86,19 @@ fn words<'a>(line: &'a [u8], mut each: impl FnMut(&'a [u8])) -> bool {
         }
         at += 1;
     }
-    seen.is_valid
-}
-
-/// What is known about the characters of a line that are not ASCII.
-struct NonAscii {
-    /// The offset after the last one.
-    end: usize,
-    is_valid: bool,
 }
 
 /// Returns the length of the character at `at` if it belongs to the word that begins at `start`.
 #[inline]
-fn letter(line: &[u8], start: usize, at: usize, seen: &mut NonAscii) -> Option<usize> {
+fn letter(line: &[u8], start: usize, at: usize) -> Option<usize> {
     let first = *line.get(at)?;
-    if first < 0x80 {
-        first.is_ascii_alphabetic().then_some(1)
-    } else {
-        non_ascii_letter(line, start, at, seen)
-    }
+    if first < 0x80 { first.is_ascii_alphabetic().then_some(1) } else { non_ascii_letter(line, start, at) }
 }
 
 #[cold]
-fn non_ascii_letter(line: &[u8], start: usize, at: usize, seen: &mut NonAscii) -> Option<usize> {
-    if at < seen.end {
-        return None;
-    }
+fn non_ascii_letter(line: &[u8], start: usize, at: usize) -> Option<usize> {
     let chunk = line[at..line.len().min(at + 4)].utf8_chunks().next()?;
-    let Some(character) = chunk.valid().chars().next() else {
-        seen.is_valid = false;
-        return None;
-    };
-    seen.end = at + character.len_utf8();
+    let character = chunk.valid().chars().next()?;
     let is_mark = || character.general_category_group() == GeneralCategoryGroup::Mark;
     (character.is_alphabetic() || (at > start && is_mark())).then_some(character.len_utf8())
 }
@@ -120,9 +108,7 @@ struct WordCount;
 
 impl Mapper for WordCount {
     fn map(&mut self, record: &Record<'_>, out: &mut dyn Emit) -> FunctionResult {
-        if !words(record.line, |word| out.emit_number(word, 1)) {
-            out.counter(TASK, LINES_NOT_UTF8, 1);
-        }
+        words(record.line, |word| out.emit_number(word, 1));
         Ok(())
     }
 }
@@ -159,7 +145,7 @@ const MAX_SEEN_BYTES: usize = 16 << 20;
 
 impl Mapper for Indexer {
     fn map(&mut self, record: &Record<'_>, out: &mut dyn Emit) -> FunctionResult {
-        let is_utf8 = words(record.line, |word| {
+        words(record.line, |word| {
             if self.seen.contains(word) {
                 return;
             }
@@ -171,9 +157,6 @@ impl Mapper for Indexer {
             self.bytes += word.len() + 64;
             self.seen.insert(word.into());
         });
-        if !is_utf8 {
-            out.counter(TASK, LINES_NOT_UTF8, 1);
-        }
         Ok(())
     }
 }
@@ -214,8 +197,6 @@ impl Mapper for Lines {
 /// Emits the lines that match, with the key path, zero byte, offset. It keeps them in the order of the file.
 struct Grep {
     pattern: regex::bytes::Regex,
-    /// Whether the pattern has characters that other encodings write differently.
-    needs_utf8: bool,
     key: Vec<u8>,
 }
 
@@ -224,9 +205,8 @@ impl Grep {
         let [pattern] = args else {
             return Err("grep needs exactly one argument, a regular expression".into());
         };
-        let needs_utf8 = !pattern.is_ascii();
         let pattern = regex::bytes::Regex::new(pattern).map_err(|error| error.to_string())?;
-        Ok(Self { pattern, needs_utf8, key: Vec::new() })
+        Ok(Self { pattern, key: Vec::new() })
     }
 }
 
@@ -238,8 +218,6 @@ impl Mapper for Grep {
             self.key.push(0);
             self.key.extend_from_slice(&record.offset.to_be_bytes());
             out.emit(&self.key, record.line);
-        } else if self.needs_utf8 && str::from_utf8(record.line).is_err() {
-            out.counter(TASK, LINES_NOT_UTF8, 1);
         }
         Ok(())
     }

@@ -11,12 +11,10 @@ use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
 use crate::logic::options::JobOptions;
-use crate::logic::problems::FileProblems;
 use crate::logic::split::{Compression, FileRange};
 
 /// Calls `line` for each line of the inputs, without its line ending. `bytes` selects the lines that begin in this
-/// range. The inputs must then be exactly one file, and the range refers to its uncompressed content. Returns the files
-/// in directories, and the matches of patterns, that cannot be read.
+/// range. The inputs must then be exactly one file, and the range refers to its uncompressed content.
 ///
 /// # Errors
 /// Errors of `line`, and errors about the inputs, which `to_error` converts.
@@ -25,7 +23,7 @@ pub fn cat<E>(
     bytes: Option<Range<u64>>,
     to_error: impl Fn(String) -> E,
     line: impl FnMut(&[u8]) -> Result<(), E>,
-) -> Result<FileProblems, E> {
+) -> Result<(), E> {
     cat_with(inputs, bytes, JobOptions::default(), to_error, line)
 }
 
@@ -37,10 +35,11 @@ pub fn cat_with<E>(
     options: JobOptions,
     to_error: impl Fn(String) -> E,
     mut line: impl FnMut(&[u8]) -> Result<(), E>,
-) -> Result<FileProblems, E> {
+) -> Result<(), E> {
     let failed = |failure: TaskFailure| to_error(failure.message);
     let mut found = find(inputs, &[]).map_err(&to_error)?;
     let control = Control::default();
+    found.check_readable("name the other files").map_err(&to_error)?;
     if bytes.is_some() {
         if found.files.len() != 1 {
             return Err(to_error(format!(
@@ -50,7 +49,7 @@ pub fn cat_with<E>(
         }
         found.inspect_objects(0, &control).map_err(failed)?;
     }
-    let Found { files, skipped, has_new_formats } = found;
+    let Found { files, has_new_formats, .. } = found;
     let options = JobOptions { has_new_formats, ..options };
     let rules = LineRules::new(&options, *Limits::RECORD_BYTES.end());
     let bytes = bytes.unwrap_or(0..u64::MAX);
@@ -77,7 +76,7 @@ pub fn cat_with<E>(
             return Err(to_error(damage));
         }
     }
-    Ok(skipped)
+    Ok(())
 }
 
 /// Returns the uncompressed bytes of a file.

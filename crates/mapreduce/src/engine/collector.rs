@@ -8,7 +8,7 @@ use super::combine::{Combiner, check_length};
 use super::external_sort::ExternalSort;
 use super::function::number;
 use super::merge::{Merge, merge_to_fit};
-use super::run_file::{Index, RunWriter, Source};
+use super::run_file::{Index, RunWriter, Source, cannot_write};
 use super::sink::Sink;
 use super::sorter::Sorter;
 use super::task::{RunningTask, TaskOutput};
@@ -176,7 +176,12 @@ impl<'a> Collector<'a> {
         counters.count(counters::MAP_OUTPUT_RECORDS, self.pairs);
         counters.count(counters::COMBINED_RECORDS, self.pairs.saturating_sub(written));
         counters.count(counters::MAP_OUTPUT_BYTES, bytes);
-        Ok(TaskOutput { path, index, result: TaskResult { bytes, counters, ..TaskResult::default() } })
+        let checksum = index.checksum(&path).map_err(|error| cannot_write(&path, &error))?;
+        Ok(TaskOutput {
+            path,
+            index,
+            result: TaskResult { bytes, checksum, counters, ..TaskResult::default() },
+        })
     }
 
     fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {

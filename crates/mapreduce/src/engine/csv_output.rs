@@ -5,18 +5,20 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use csv::{ByteRecord, Reader, ReaderBuilder, WriterBuilder};
+use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::archive::Step;
 use super::decompress;
 use super::encoder::Encoder;
 use super::output::{is_part, parts_in, sync_directory};
 use super::run_file::cannot_write;
+use super::table::{Dialect, Parser};
 use crate::logic::failure::TaskFailure;
 use crate::logic::naming::Codec;
+use crate::logic::python::Quoting;
 use crate::logic::split::Format;
 
 /// The runner of Python jobs counts the CSV files that begin with the names of their columns.
@@ -92,23 +94,48 @@ pub(super) fn align_part(
     attempts: &Path,
     step: Step<'_>,
 ) -> io::Result<()> {
-    let (own, mut rows) = open(part)?;
+    let (own, _) = open(part)?;
     let order = if own.is_empty() { Some(Vec::new()) } else { positions(header, &own) };
     let Some(order) = order.filter(|_| own != *header) else { return Ok(()) };
     let path = attempts.join(format!("aligned-{:016x}", fastrand::u64(..)));
     let mut file = Encoder::new(File::create(&path)?, Codec::of_name(&part.to_string_lossy()))?;
-    let mut writer = WriterBuilder::new().flexible(true).from_writer(&mut file);
-    writer.write_record(header)?;
-    let mut row = ByteRecord::new();
-    while rows.read_byte_record(&mut row)? {
-        let named = order.iter().map(|at| row.get(*at).unwrap_or_default());
-        writer.write_record(named.chain(row.iter().skip(order.len())))?;
+    let mut writer = BufWriter::new(&mut file);
+    if own.is_empty() {
+        // As in the runner's `csv_lines.py`, quotes mark a name that looks like data.
+        let is_odd = |name: &[u8]| {
+            !name.first().is_some_and(u8::is_ascii_alphabetic)
+                || name.iter().any(|it| it.is_ascii_digit() || b";\t|".contains(it))
+        };
+        write_row(&mut writer, header.iter().map(|name| (name, is_odd(name))))?;
+    }
+    // Quotes that a cell does not need tell Quorate's reader something, so they must stay.
+    let mut parser = Parser::new(Dialect { separator: ',', is_spaced: false, quoting: Quoting::Lenient });
+    for line in BufReader::new(content(part)?).split(b'\n') {
+        let line = line?;
+        if parser.push(0, &line, b"\n") && !line.is_empty() {
+            let row = &parser.row;
+            let columns = order.iter().copied().chain(order.len()..row.len());
+            write_row(&mut writer, columns.map(|at| (row.get(at).unwrap_or_default(), row.is_quoted(at))))?;
+        }
         step().map_err(io::Error::other)?;
     }
     writer.flush()?;
     drop(writer);
     file.finish()?.sync_all()?;
     fs::rename(path, part)
+}
+
+/// Writes cells, each of which is quoted if it needs that, or if its flag is set.
+fn write_row<'a>(to: &mut impl Write, cells: impl Iterator<Item = (&'a [u8], bool)>) -> io::Result<()> {
+    for (at, (cell, is_quoted)) in cells.enumerate() {
+        let quote: &[u8] =
+            if is_quoted || cell.iter().any(|byte| b",\"\r\n".contains(byte)) { b"\"" } else { b"" };
+        let text = cell.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"\"\""[..]);
+        [if at > 0 { &b","[..] } else { b"" }, quote, &text, quote]
+            .iter()
+            .try_for_each(|piece| to.write_all(piece))?;
+    }
+    to.write_all(b"\n")
 }
 
 /// Writes the files as one, with their compression. A header that equals the previous one is left out.

@@ -10,15 +10,33 @@ use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
 use crate::logic::options::JobOptions;
-use crate::logic::reading::{
-    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, LINES_WITH_OPEN_QUOTE,
-    PARTS_WITHOUT_HEADER, is_header,
-};
 use crate::logic::split::{Compression, FileRange, Format};
-use crate::logic::text::{Encoding, looks_like_utf16};
+use crate::logic::text::Encoding;
 
 /// The size of a read request in bytes.
 const READ_BYTES: usize = 256 << 10;
+/// If a file has a CR but no LF in this many bytes at its start, CR is its line end.
+const LINE_END_BYTES: usize = 64 << 10;
+/// For an error, the lines before a range are counted up to this offset.
+const MAX_COUNTED_BYTES: u64 = 256 << 20;
+/// A byte that UTF-8 never contains.
+pub(super) const NOT_UTF8: u8 = 0xff;
+
+/// The offset of a line, its text, and its line end.
+type EndedLine<'a> = (u64, &'a [u8], &'static [u8]);
+/// Where a line is in the buffer. `None`: it is in `decoded`.
+type Place = Option<Range<usize>>;
+
+/// What a mapper needs of its lines. In any case, a line that is converted must be valid in its encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    Bytes,
+    /// ASCII must be written as in UTF-8. Other bytes do not matter.
+    Ascii,
+    Utf8,
+    /// Like `Utf8`, but the caller checks each line, because it may skip those that are invalid.
+    Rows,
+}
 
 /// How a file is divided into lines.
 #[derive(Clone, Copy)]
@@ -28,12 +46,13 @@ pub(super) struct LineRules<'a> {
     /// be read.
     pub(super) delimiter: &'a [u8],
     pub(super) max_line: usize,
+    pub(super) content: Content,
 }
 
 impl<'a> LineRules<'a> {
-    /// Returns rules without a delimiter.
+    /// Returns rules for lines of bytes, without a delimiter.
     pub(super) fn new(options: &'a JobOptions, max_line: u32) -> Self {
-        Self { options, delimiter: &[], max_line: max_line as usize }
+        Self { options, delimiter: &[], max_line: max_line as usize, content: Content::Bytes }
     }
 }
 
@@ -71,19 +90,13 @@ pub(super) struct LineReader<'a> {
     queued: Vec<(u64, Vec<u8>)>,
     /// The last line, unless it is returned from the buffer.
     decoded: Vec<u8>,
-    doubts: Doubts,
-}
-
-/// Signs that the lines are not those that the user expects.
-#[derive(Default)]
-struct Doubts {
-    first_line_has_cr: bool,
-    looks_like_utf16: bool,
-    invalid_lines: u64,
-    lines_not_utf8: u64,
-    lines_with_open_quote: u64,
-    /// Whether this range was read without the header of its file. `None` until that has been checked.
-    lacks_header: Option<bool>,
+    /// The line end of the last line. Only set if a CR ends lines.
+    line_end: &'static [u8],
+    cr_ends_lines: bool,
+    /// Whether the reader continues beyond its range up to an LF. It does if it has found out that a CR ends lines,
+    /// because the readers of the other ranges do not know that.
+    reads_up_to_lf: bool,
+    checks_utf8: bool,
 }
 
 impl<'a> LineReader<'a> {
@@ -155,11 +168,14 @@ impl<'a> LineReader<'a> {
             mark: 0,
             queued: Vec::new(),
             decoded: Vec::new(),
-            doubts: Doubts::default(),
+            line_end: b"",
+            cr_ends_lines: options.cr_ends_lines || rules.content == Content::Rows,
+            reads_up_to_lf: false,
+            checks_utf8: rules.content == Content::Utf8 && !options.allows_invalid_text,
         })
     }
 
-    /// Finds out the encoding from the first uncompressed bytes.
+    /// Finds out the encoding and the line end from the first uncompressed bytes.
     fn inspect_start(&mut self) -> Result<(), TaskFailure> {
         while self.filled < Compression::HEAD as usize && !self.at_end_of_file {
             self.fill()?;
@@ -178,7 +194,47 @@ impl<'a> LineReader<'a> {
         match Encoding::of_mark(head) {
             Some((encoding, _)) if encoding != Encoding::Utf8 && !self.rules.delimiter.is_empty() => {}
             Some(found) => (self.encoding, self.mark) = found,
-            None => self.doubts.looks_like_utf16 = self.encoding.width() == 1 && looks_like_utf16(head),
+            None => {}
+        }
+        if !self.rules.delimiter.is_empty() {
+            return Ok(());
+        }
+        let first_end = loop {
+            let head = &self.buffer[..self.filled.min(LINE_END_BYTES)];
+            let found = self.encoding.find_line_end(head, 0, self.cr_ends_lines, false);
+            if found.is_ok() || self.at_end_of_file || self.filled >= LINE_END_BYTES {
+                break found;
+            }
+            self.fill()?;
+        };
+        let head = &self.buffer[..self.filled.min(LINE_END_BYTES)];
+        // In UTF-16 that is not decoded, a zero byte precedes or follows the line end.
+        let first_line = &head[..first_end.as_ref().map_or(head.len(), |end| head.len().min(end.end + 1))];
+        let needs_text = self.rules.content != Content::Bytes && !self.rules.options.allows_invalid_text;
+        if needs_text && self.encoding.width() == 1 && first_line.contains(&0) {
+            return Err(TaskFailure::permanent(format!(
+                "{}, line 1: the file has zero bytes; if it is text in UTF-16, use `--encoding {}`; read a binary file \
+                 with map_file, or as it is with --allow-invalid-text",
+                self.range.file,
+                if memchr::memchr(0, head).is_some_and(|at| at % 2 == 0) { "utf-16be" } else { "utf-16le" }
+            )));
+        }
+        let options = self.rules.options;
+        if let Ok(end) = &first_end
+            && needs_text
+            && options.framed_input
+            && !options.lines_are_records
+            && self.encoding.find_line_end(head, 0, true, true).is_ok_and(|first| first.end < end.end)
+        {
+            return Err(TaskFailure::permanent(format!(
+                "{}, line 1: the file has both CR and LF; if both end lines, use `--cr-ends-lines`, and otherwise \
+                 `--allow-invalid-text`",
+                self.range.file
+            )));
+        }
+        if first_end.is_err() && !self.cr_ends_lines {
+            self.cr_ends_lines = self.encoding.find_line_end(head, 0, true, true).is_ok();
+            self.reads_up_to_lf = self.cr_ends_lines;
         }
         Ok(())
     }
@@ -239,38 +295,106 @@ impl<'a> LineReader<'a> {
         self.lines += 1;
         self.control.step();
         let line = &self.buffer[line];
+        if self.checks_utf8 && str::from_utf8(line).is_err() {
+            return Err(self.failure_at(offset, &self.why_not_text()));
+        }
         Ok(Some((offset, line.trim_suffix(b"\r"))))
+    }
+
+    /// Like [`next`](Self::next), and also returns the line end. It is only known if a CR ends lines.
+    pub(super) fn next_with_end(&mut self) -> Result<Option<EndedLine<'_>>, TaskFailure> {
+        let Some((offset, line)) = self.find_next()? else { return Ok(None) };
+        Ok(Some((offset, self.line(line), self.line_end)))
     }
 
     /// Like [`next`](Self::next), for the first line, and for all encodings and line ends.
     #[inline(never)]
     fn next_in_general(&mut self) -> Result<Option<(u64, &[u8])>, TaskFailure> {
+        let Some((offset, line)) = self.find_next()? else { return Ok(None) };
+        let line = self.line(line);
+        if self.checks_utf8 && str::from_utf8(line).is_err() {
+            return Err(self.failure_at(offset, &self.why_not_text()));
+        }
+        Ok(Some((offset, line)))
+    }
+
+    fn line(&self, place: Place) -> &[u8] {
+        place.map_or(&self.decoded, |place| &self.buffer[place])
+    }
+
+    /// Returns the offset of the next line and its place.
+    fn find_next(&mut self) -> Result<Option<(u64, Place)>, TaskFailure> {
         if let Some((offset, line)) = self.queued.pop() {
             self.decoded = line;
-            return Ok(Some((offset, &self.decoded)));
+            return Ok(Some((offset, None)));
         }
-        if self.offset >= self.end {
+        if self.offset >= self.end && !(self.reads_up_to_lf && self.line_end == b"\r") {
             return Ok(None);
         }
         let Some(ending) = self.find_line_end()? else { return Ok(None) };
-        let line = self.start + std::mem::take(&mut self.mark)..self.start + ending.start;
+        let mut line = self.start + std::mem::take(&mut self.mark)..self.start + ending.start;
+        self.line_end = match &self.buffer[line.end..self.start + ending.end] {
+            [] => b"",
+            end if end.len() > self.encoding.width() => b"\r\n",
+            end if end.contains(&b'\r') => b"\r",
+            _ => b"\n",
+        };
         let offset = self.offset;
         self.advance(ending.end);
         self.lines += 1;
         self.control.step();
         if !self.rules.delimiter.is_empty() {
-            return Ok(Some((offset, &self.buffer[line])));
+            return Ok(Some((offset, Some(line))));
         }
-        self.is_simple = self.encoding == Encoding::Utf8 && !self.rules.options.cr_ends_lines;
-        let mut line = &self.buffer[line];
-        if self.encoding != Encoding::Utf8 {
-            self.decoded.clear();
-            self.doubts.invalid_lines += u64::from(!self.encoding.decode(line, &mut self.decoded));
-            line = &self.decoded;
+        if self.encoding == Encoding::Utf8 {
+            self.is_simple = !self.cr_ends_lines;
+            line.end -= usize::from(self.buffer[line.clone()].ends_with(b"\r"));
+            return Ok(Some((offset, Some(line))));
         }
-        let line = line.trim_suffix(b"\r");
-        self.doubts.first_line_has_cr |= offset == 0 && line.contains(&b'\r');
-        Ok(Some((offset, line)))
+        let (text, is_valid) = self.encoding.decode(&self.buffer[line]);
+        text.trim_suffix('\r').as_bytes().clone_into(&mut self.decoded);
+        match self.rules.content {
+            _ if is_valid || self.rules.options.allows_invalid_text => {}
+            Content::Rows => self.decoded.push(NOT_UTF8),
+            _ => return Err(self.failure_at(offset, &self.why_not_text())),
+        }
+        Ok(Some((offset, None)))
+    }
+
+    /// Returns the problem of an invalid line, with the remedy.
+    pub(super) fn why_not_text(&self) -> String {
+        let remedy = match self.encoding {
+            _ if self.rules.options.streaming.is_some() => "repair the line",
+            Encoding::Utf8 => {
+                "if all files of the job have another encoding, name it, as in `--encoding latin1` for Latin-1 and \
+                 Windows-1252; otherwise convert this one with iconv, or read it as it is with --allow-invalid-text"
+            }
+            _ => "check --encoding, or let --allow-invalid-text replace what is invalid",
+        };
+        format!("this is not text in {}; {remedy}", self.encoding.name())
+    }
+
+    /// Returns a failure that names the last line, which is at this offset.
+    #[cold]
+    pub(super) fn failure_at(&self, offset: u64, problem: &str) -> TaskFailure {
+        let place = match self.line_number(offset) {
+            Some(number) => format!("line {number}"),
+            None => format!("the line at byte {offset}"),
+        };
+        TaskFailure::permanent(format!("{}, {place}: {problem}", self.range.file))
+    }
+
+    fn line_number(&self, offset: u64) -> Option<u64> {
+        if self.range.offset == 0 {
+            return Some(self.lines);
+        }
+        let before = FileRange { offset: 0, length: offset, ..self.range.clone() };
+        let options = JobOptions { allows_invalid_text: true, ..self.rules.options.clone() };
+        let rules = LineRules { options: &options, ..self.rules };
+        let mut reader =
+            (offset <= MAX_COUNTED_BYTES).then(|| LineReader::open(&before, rules, self.control))?.ok()?;
+        while reader.next().ok()?.is_some() {}
+        Some(reader.lines + 1)
     }
 
     /// Reads until the buffer has a whole line. Returns where its line ending is, counted from its start.
@@ -299,57 +423,14 @@ impl<'a> LineReader<'a> {
     /// Returns the first line ending at or after `from`, or else where the search must continue with more bytes.
     #[inline]
     fn search(&self, unread: &[u8], from: usize) -> Result<Range<usize>, usize> {
-        let LineRules { options, delimiter, .. } = self.rules;
+        let delimiter = self.rules.delimiter;
         if delimiter.is_empty() {
-            return self.encoding.find_line_end(unread, from, options.cr_ends_lines, self.at_end_of_file);
+            return self.encoding.find_line_end(unread, from, self.cr_ends_lines, self.at_end_of_file);
         }
         match memchr::memmem::find(&unread[from..], delimiter) {
             Some(at) => Ok(from + at..from + at + delimiter.len()),
             None => Err(unread.len().saturating_sub(delimiter.len() - 1).max(from)),
         }
-    }
-
-    /// Notes how a function that takes each of these lines for a record of text may be wrong.
-    pub(super) fn doubt_records(&mut self, lines: &[u8]) {
-        let count = |is_doubtful: fn(&&[u8]) -> bool| {
-            lines.split(|it| *it == b'\n').filter(is_doubtful).count() as u64
-        };
-        if str::from_utf8(lines).is_err() {
-            self.doubts.lines_not_utf8 += count(|line| str::from_utf8(line).is_err());
-        }
-        // The last suffix may be that of a compression.
-        let is_named = |suffix| self.range.file.rsplit('.').take(2).any(|it| it.eq_ignore_ascii_case(suffix));
-        if is_named("csv") && lines.contains(&b'"') {
-            self.doubts.lines_with_open_quote +=
-                count(|line| memchr::memchr_iter(b'"', line).count() % 2 == 1);
-        }
-        let is_table = is_named("csv") || is_named("tsv");
-        if self.doubts.lacks_header.is_none()
-            && is_table
-            && self.range.offset > 0
-            && !self.rules.options.header
-        {
-            let row = lines.split(|it| *it == b'\n').next().unwrap_or_default();
-            // A warning is not worth the failure of a task.
-            let first = self.first_line_of_file().ok().flatten();
-            self.doubts.lacks_header =
-                Some(first.is_some_and(|first| is_header(&first, row, is_named("tsv"))));
-        }
-    }
-
-    /// Returns the counters, with their amounts, of what the user should be warned about.
-    pub(super) fn doubts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let Doubts { first_line_has_cr, looks_like_utf16, invalid_lines, .. } = self.doubts;
-        let all = [
-            // In UTF-16 that is not decoded, a zero byte stands between CR and LF.
-            (FILES_WITH_CR, u64::from(first_line_has_cr && !looks_like_utf16)),
-            (FILES_LIKE_UTF16, u64::from(looks_like_utf16)),
-            (LINES_WITH_INVALID_CHARACTERS, invalid_lines),
-            (LINES_NOT_UTF8, self.doubts.lines_not_utf8),
-            (LINES_WITH_OPEN_QUOTE, self.doubts.lines_with_open_quote),
-            (PARTS_WITHOUT_HEADER, u64::from(self.doubts.lacks_header == Some(true))),
-        ];
-        all.into_iter().filter(|(_, amount)| *amount > 0)
     }
 
     /// Completes reading. If the file is damaged, the lines before the damage were returned, and this describes the
@@ -376,7 +457,9 @@ impl<'a> LineReader<'a> {
 
     /// Reads only the lines that begin in the next `bytes` bytes.
     pub(super) fn limit_bytes(&mut self, bytes: u64) {
-        self.end = self.end.min(self.offset.saturating_add(bytes));
+        let limit = self.offset.saturating_add(bytes);
+        self.reads_up_to_lf &= limit >= self.range.version.size;
+        self.end = self.end.min(limit);
     }
 
     /// Reads the range to its end, or until the deadline, and keeps evenly spaced lines of about `bytes` bytes. The
@@ -406,6 +489,7 @@ impl<'a> LineReader<'a> {
         kept.reverse();
         self.queued = kept;
         self.is_simple = false;
+        self.reads_up_to_lf = false;
         self.limit_bytes(0);
         Ok(())
     }
@@ -461,9 +545,9 @@ impl<'a> LineReader<'a> {
     }
 
     fn too_long(&self) -> TaskFailure {
-        let LineRules { options, max_line, .. } = self.rules;
+        let max_line = self.rules.max_line;
         let line = &self.buffer[self.start..self.filled.min(self.start + max_line)];
-        let has_cr = !options.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
+        let has_cr = !self.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
         let hint = if has_cr { "if CR is the line end of the file, use --cr-ends-lines; " } else { "" };
         TaskFailure::permanent(format!(
             "{}: the line at byte {} is longer than {max_line} bytes; {hint}{}",
@@ -563,7 +647,7 @@ mod tests {
         ) {
             let file = tempfile::NamedTempFile::new().expect("a file");
             // The first bytes must not look like those of a compressed file.
-            let text = [&b"text"[..], &text].concat();
+            let text = [&b"text\n"[..], &text].concat();
             std::fs::write(file.path(), &text).expect("written");
             let mut found = Vec::new();
             for part in ranges(file.path(), size) {
@@ -593,7 +677,8 @@ mod tests {
             let options = JobOptions { cr_ends_lines, ..JobOptions::default() };
             let parts = ranges(file.path(), size);
             let found = parts.iter().flat_map(|part| lines_with(part, &options, 1024).expect("readable"));
-            let text = if cr_ends_lines { text.replace("\r\n", "\n").replace('\r', "\n") } else { text };
+            let splits_at_cr = cr_ends_lines || !text.contains('\n');
+            let text = if splits_at_cr { text.replace("\r\n", "\n").replace('\r', "\n") } else { text };
             let expected: Vec<_> = expected(text.as_bytes()).into_iter().map(|(_, line)| line).collect();
             prop_assert_eq!(found.map(|(_, line)| line).collect::<Vec<_>>(), expected);
         }

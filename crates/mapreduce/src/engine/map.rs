@@ -3,19 +3,24 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
+use super::builtin;
 use super::collector::Collector;
 use super::function::{Mapper, Record, TaskContext};
 use super::input;
-use super::line_reader::{LineReader, LineRules};
+use super::line_reader::{Content, LineReader, LineRules};
 use super::part_writer::PartWriter;
+use super::python::RowWriter;
 use super::sink::{Emitter, Sink};
-use super::stream::{Command, write_file};
+use super::stream::{Command, source, write_file};
+use super::table::Tables;
 use super::task::{Control, Env, RunningTask, Task, TaskOutput, catch};
 use crate::logic::counters::{Counters, MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Function, Role};
 use crate::logic::problems::FileProblems;
+use crate::logic::python::TableRules;
 use crate::logic::split::{FileRange, Split};
 
 /// Runs a map task, and blocks the current thread. In a job without reducers, the lines of the mapper are written in
@@ -107,6 +112,10 @@ pub(super) fn run_mapper(
                     summary.0.count(MAP_INPUT_BYTES, write_files(task, split, max_bytes, stdin)?);
                     return Ok(());
                 }
+                if let Some(rules) = task.options.table() {
+                    summary = write_tables(task, rules, split, max_bytes, stdin).map_err(io::Error::other)?;
+                    return Ok(());
+                }
                 let read = read_split(task, split, max_bytes, &mut |range, records| {
                     // Any other error means that the command has stopped reading.
                     let error = command.write_records(range, records, stdin).err();
@@ -144,6 +153,45 @@ fn write_files(task: &RunningTask<'_>, split: &Split, max_bytes: u64, to: &mut d
     Ok(bytes)
 }
 
+/// Writes the records of the tables of a split. If they have more than `max_bytes`, it writes evenly spaced ones.
+fn write_tables(
+    task: &RunningTask<'_>,
+    rules: &TableRules,
+    split: &Split,
+    max_bytes: u64,
+    to: &mut dyn Write,
+) -> Result<Summary, TaskFailure> {
+    let mut tables = Tables::new(task, rules);
+    let mut writer = RowWriter::default();
+    let read = read_split(task, split, max_bytes, &mut |range, lines| {
+        let source = source(&range.file, &task.options);
+        let stride = range.length.div_ceil(max_bytes).max(1);
+        let mut number = 0;
+        let stopped = |_| TaskFailure::cancelled();
+        tables.read(range, lines, &mut |row, fields| {
+            number += 1;
+            if stride > 1 && number % stride != 1 {
+                return Ok(());
+            }
+            writer.push(&source, row, fields, to).map_err(stopped)?;
+            if task.sample_deadline.is_some_and(|deadline| stride > 1 && Instant::now() >= deadline) {
+                writer.flush(&source, to).map_err(stopped)?;
+                return Err(TaskFailure::cancelled());
+            }
+            Ok(())
+        })?;
+        writer.flush(&source, to).map_err(stopped)
+    });
+    match read {
+        // The command has stopped reading, or the time for a sample is up. The caller notices if the task must stop.
+        Err(failure) if failure.cause == Cause::Cancelled => Ok(Summary::default()),
+        read => read.map(|(mut counters, damaged)| {
+            counters.merge(&tables.counters);
+            (counters, damaged)
+        }),
+    }
+}
+
 /// The counters of what was read, and the damaged files.
 type Summary = (Counters, FileProblems);
 
@@ -171,11 +219,12 @@ fn read_split(
         let mut records = open(task, &range)?;
         let start = records.offset();
         match task.sample_deadline {
+            // A row may have several lines.
+            _ if task.options.table().is_some() => {}
             Some(deadline) if !task.can_split(&range) => records.thin_out(max_bytes - bytes, deadline)?,
             _ => records.limit_bytes(max_bytes - bytes),
         }
         consume(&range, &mut records)?;
-        records.doubts().for_each(|(name, amount)| counters.add(TASK, name, amount));
         lines += records.lines();
         bytes += records.offset() - start;
         done += range.length;
@@ -201,7 +250,13 @@ fn open<'a>(task: &'a RunningTask<'a>, range: &'a FileRange) -> Result<LineReade
     let options = &task.options;
     let delimiter = options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
     let max_line = task.setup.job.limits.max_record_bytes as usize;
-    let records = LineReader::open(range, LineRules { options, delimiter, max_line }, task.control);
+    let content = match &task.setup.job.mapper {
+        _ if options.table().is_some() => Content::Rows,
+        _ if options.framed_input => Content::Utf8,
+        Function::Builtin { name, args } => builtin::content(name, args),
+        Function::Command { .. } => Content::Bytes,
+    };
+    let records = LineReader::open(range, LineRules { options, delimiter, max_line, content }, task.control);
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             let message = format!("worker {worker} cannot open an input: {}", failure.message);
@@ -209,7 +264,9 @@ fn open<'a>(task: &'a RunningTask<'a>, range: &'a FileRange) -> Result<LineReade
         }
         _ => failure,
     })?;
-    records.repeat_header()?;
+    if content != Content::Rows {
+        records.repeat_header()?;
+    }
     Ok(records)
 }
 

@@ -12,7 +12,6 @@ pub mod checksum;
 mod codec_blocks;
 mod collector;
 mod combine;
-mod csv_input;
 #[doc(hidden)]
 pub mod csv_output;
 mod decompress;
@@ -46,6 +45,7 @@ pub mod shared_output;
 mod sink;
 mod sorter;
 mod stream;
+mod table;
 pub mod task;
 mod task_pool;
 #[doc(hidden)]

@@ -94,16 +94,14 @@ impl OutputDirectory {
         self.path.join(ATTEMPTS)
     }
 
-    /// Gives an accepted file its final name, unless there is a file with this name already.
+    /// Gives an accepted file its final name. It replaces the file of an attempt that is no longer accepted.
     ///
     /// # Errors
     /// If a file system operation fails.
     #[doc(hidden)]
     pub fn commit(&self, file: &Path, name: &str) -> Result<PathBuf, TaskFailure> {
         let target = self.path.join(name);
-        if !target.exists() {
-            fs::rename(file, &target).map_err(|error| cannot_write(&target, &error))?;
-        }
+        fs::rename(file, &target).map_err(|error| cannot_write(&target, &error))?;
         sync_directory(&self.path)?;
         Ok(target)
     }

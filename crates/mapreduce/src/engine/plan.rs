@@ -5,22 +5,20 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::bucket_output::BucketOutput;
-use super::csv_input;
 use super::function::Functions;
-use super::input::{Found, find_formats};
+use super::input::{Found, find_formats, names};
 use super::job_files::JobFiles;
 use super::line_reader::{LineReader, LineRules};
 use super::map::run_mapper;
 use super::scratch::ScratchDirectory;
 use super::sink::Sink;
+use super::table::{self, by_lines};
 use super::task::{Control, RunningTask, Task};
 use super::workspace::{Directories, WORK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
-use crate::logic::options::{JobOptions, KEY_VARIANT};
 use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
-use crate::logic::problems::FileProblems;
 use crate::logic::split::{self, Compression, FileRange, InputFile, Split, is_url};
 use crate::logic::stores::StoreVariables;
 
@@ -69,9 +67,20 @@ pub fn plan(
         replacement.check_input(&job.inputs, &found.files)?;
     }
     check_functions(&job, functions)?;
-    check_skipped(&job, &found.skipped)?;
+    found.check_readable(
+        job.options.wording("leave them out with --exclude", "remove them, or begin their names with _"),
+    )?;
+    check_names(&job, control)?;
+    // Hadoop reads a file as often as the inputs name it.
+    if job.options.streaming.is_none() {
+        found.remove_repeated();
+    }
     let bytes = found.files.iter().map(uncompressed_bytes).sum();
-    let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
+    let (split_bytes, reducers) = match job.options.framed_input {
+        true => (split::function_split_bytes(bytes, slots), split::function_reducers(bytes, slots)),
+        false => (split::split_bytes(bytes, slots), split::reducers(bytes, slots)),
+    };
+    let split_bytes = job.limits.split_bytes.unwrap_or(split_bytes);
     if !whole_bytes {
         found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
     }
@@ -94,9 +103,22 @@ pub fn plan(
     };
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
-        (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
+        (Some(lines), false) => cut_by_lines(&files, lines, &job, control)?,
         (None, _) if whole_bytes => {
-            let ranges = csv_input::ranges(&mut job, &files, split_bytes, control)?;
+            split::combine_whole(files.into_iter().map(FileRange::from), split_bytes, max_files)
+        }
+        (None, _) if let Some(rules) = options.table() => {
+            let (ranges, rules) = table::divide(&job, rules, &files, split_bytes, slots, control)?;
+            job.options.python.get_or_insert_default().table = Some(rules);
+            split::combine_whole(ranges, split_bytes, max_files)
+        }
+        (None, _) if options.framed_input => {
+            let mut ranges = Vec::new();
+            for file in &files {
+                let is_divided = split::ranges(file, range_bytes).nth(1).is_some();
+                let is_whole = is_divided && by_lines::needs_header(file, &job, control)?;
+                ranges.extend(split::ranges(file, if is_whole { u64::MAX } else { range_bytes }));
+            }
             split::combine_whole(ranges, split_bytes, max_files)
         }
         (None, _) if options.has_one_mapper() => split::combine(&files, range_bytes, split_bytes, max_files),
@@ -111,7 +133,7 @@ pub fn plan(
     if options.streaming.is_some() && !options.combines_files {
         job.options.mappers = count_mappers(&splits);
     }
-    let reducers = job.reducers.unwrap_or_else(|| split::reducers(bytes, slots));
+    let reducers = job.reducers.unwrap_or(reducers);
     let maps = u32::try_from(splits.len()).expect("at most MAX_SPLITS");
     let mut setup = Setup::new(id, job, maps, reducers);
     setup.partitioner = match &setup.job.partitioning {
@@ -121,13 +143,10 @@ pub fn plan(
         }
         Partitioning::Range => {
             let order = setup.job.order;
-            let mut keys = match reducers {
+            let keys = match reducers {
                 1 => Vec::new(),
                 _ => sample_with_files(&setup, &splits, functions, control)?,
             };
-            if options.framed_input {
-                keys.iter_mut().for_each(|key| move_before_variants(key, order.reverse));
-            }
             let boundaries = boundaries_in(keys, reducers, &Order::of(&setup.job, &options));
             Partitioner::Range { boundaries, order }
         }
@@ -135,15 +154,7 @@ pub fn plan(
     Ok(Plan { setup, splits, skipped })
 }
 
-/// Changes a sampled key so that, as a boundary, it does not separate the variants of a key.
-fn move_before_variants(key: &mut Vec<u8>, is_reversed: bool) {
-    key.truncate(memchr::memchr(KEY_VARIANT, key).unwrap_or(key.len()));
-    if is_reversed {
-        key.push(KEY_VARIANT + 1);
-    }
-}
-
-/// Returns [`JobOptions::mappers`] for a job that starts a mapper for each file of a split.
+/// Returns `JobOptions::mappers` for a job that starts a mapper for each file of a split.
 fn count_mappers(splits: &[Split]) -> Vec<(u32, u32)> {
     let counts: Vec<u32> = splits.iter().map(|split| split.ranges().count() as u32).collect();
     if counts.iter().all(|count| *count == 1) {
@@ -152,14 +163,18 @@ fn count_mappers(splits: &[Split]) -> Vec<(u32, u32)> {
     counts.chunk_by(|a, b| a == b).map(|run| (run.len() as u32, run[0])).collect()
 }
 
-/// Refuses a job that must read all its input, if it would skip files.
-fn check_skipped(job: &Job, FileProblems { count, first }: &FileProblems) -> Result<(), String> {
-    let options = &job.options;
-    if *count == 0 || !(options.strict_input || options.streaming.is_some()) {
+/// Refuses a job in which a file would not get the name of its input.
+fn check_names(job: &Job, control: &Control) -> Result<(), String> {
+    let Some(python) = job.options.python.as_ref().filter(|python| !python.named_inputs.is_empty()) else {
         return Ok(());
+    };
+    for (name, input) in &python.named_inputs {
+        // The caller has searched all inputs, so an error means that this one has no file left.
+        let found =
+            find_formats(std::slice::from_ref(input), &job.exclude, true, &job.output.directory, control);
+        names::check(&python.named_inputs, name, &found.unwrap_or_default().files)?;
     }
-    let remedy = options.wording("leave them out with --exclude", "remove them, or begin their names with _");
-    Err(format!("input files that cannot be read: {count}; {remedy}\n  {}", first.join("\n  ")))
+    Ok(())
 }
 
 /// Planning on a separate thread, because a slow file system or a sampled mapper can block.
@@ -208,10 +223,10 @@ impl<T> Drop for Planning<T> {
 fn cut_by_lines(
     files: &[InputFile],
     lines: u64,
-    options: &JobOptions,
-    max_line: u32,
+    job: &Job,
     control: &Control,
 ) -> Result<Vec<Split>, TaskFailure> {
+    let options = &job.options;
     let mut splits = Vec::new();
     for file in files.iter().filter(|file| file.version.size > 0) {
         if file.compression != Compression::Plain {
@@ -221,9 +236,10 @@ fn cut_by_lines(
                 options.wording("--lines-per-task", "NLineInputFormat")
             )));
         }
-        let file = FileRange::from(file.clone());
-        let part = |offset, end| Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]);
-        let mut records = LineReader::open(&file, LineRules::new(options, max_line), control)?;
+        let range = FileRange::from(file.clone());
+        let part = |offset, end| Split::new(&[FileRange { offset, length: end - offset, ..range.clone() }]);
+        let mut records =
+            LineReader::open(&range, LineRules::new(options, job.limits.max_record_bytes), control)?;
         let mut start = 0;
         let mut count = 0;
         while let Some((offset, _)) = records.next()? {
@@ -235,7 +251,10 @@ fn cut_by_lines(
             count += u64::from(offset > 0 || !options.header);
         }
         records.finish()?;
-        splits.push(part(start, file.length));
+        splits.push(part(start, range.length));
+        if start > 0 {
+            by_lines::needs_header(file, job, control)?;
+        }
     }
     Ok(splits)
 }
@@ -534,7 +553,12 @@ mod tests {
         for (name, copies, whole_files) in
             [("in.gz", 1, false), ("in", 1, true), ("in", 1, false), ("in", 30, false)]
         {
-            let inputs = vec![dir.path().join(name).to_str().expect("UTF-8").to_owned(); copies];
+            let copy = |number| {
+                let path = dir.path().join(format!("{number}-{name}"));
+                std::fs::copy(dir.path().join(name), &path).expect("copied");
+                path.display().to_string()
+            };
+            let inputs = (0..copies).map(copy).collect();
             let pairs = Function::builtin("pairs", Vec::new());
             let mut job = Job::new("sampled", inputs, Function::command("cat"), pairs, "out");
             (job.reducers, job.partitioning) = (Some(2), Partitioning::Range);

@@ -1,25 +1,32 @@
 //! Jobs in Python: the runner that calls their functions, and the files that they need. Begin reading at
 //! `python/runner.py`.
+//!
+//! The runner only calls the functions. The engine parses tables (`rows`), and cuts, sorts and joins the values of the
+//! keys (`groups`). Both exchange whole batches of objects (`marshal`).
 
+mod groups;
+mod marshal;
+mod rows;
 mod source;
 
+pub(super) use self::groups::{read_groups, write_groups};
+pub(super) use self::rows::RowWriter;
 pub use self::source::{add_neighbours, maps_files};
 
 /// The runner travels in variables of the job, so workers of any release have the version that the submitter has.
-pub const RUNNER: [(&str, &str); 14] = [
+pub const RUNNER: [(&str, &str); 13] = [
     ("QUORATE_RUNNER", include_str!("python/runner.py")),
-    ("QUORATE_RUNNER_batches", include_str!("python/_quorate_job/batches.py")),
+    ("QUORATE_RUNNER_csv_lines", include_str!("python/_quorate_job/csv_lines.py")),
     ("QUORATE_RUNNER_files", include_str!("python/_quorate_job/files.py")),
     ("QUORATE_RUNNER_functions", include_str!("python/_quorate_job/functions.py")),
     ("QUORATE_RUNNER_inputs", include_str!("python/_quorate_job/inputs.py")),
-    ("QUORATE_RUNNER_layout", include_str!("python/_quorate_job/layout.py")),
+    ("QUORATE_RUNNER_keys", include_str!("python/_quorate_job/keys.py")),
+    ("QUORATE_RUNNER_mapping", include_str!("python/_quorate_job/mapping.py")),
     ("QUORATE_RUNNER_neighbours", include_str!("python/_quorate_job/neighbours.py")),
     ("QUORATE_RUNNER_output", include_str!("python/_quorate_job/output.py")),
-    ("QUORATE_RUNNER_pairs", include_str!("python/_quorate_job/pairs.py")),
     ("QUORATE_RUNNER_report", include_str!("python/_quorate_job/report.py")),
-    ("QUORATE_RUNNER_tables", include_str!("python/_quorate_job/tables.py")),
+    ("QUORATE_RUNNER_rows", include_str!("python/_quorate_job/rows.py")),
     ("QUORATE_RUNNER_tasks", include_str!("python/_quorate_job/tasks.py")),
-    ("QUORATE_RUNNER_text", include_str!("python/_quorate_job/text.py")),
     ("QUORATE_RUNNER_values", include_str!("python/_quorate_job/values.py")),
 ];
 /// The additional Python modules that `--check` needs.

@@ -56,8 +56,10 @@ fn reduce(task: &RunningTask<'_>, sources: &[Source], env: &Env) -> Result<TaskO
         let mut pairs = Merge::open(&sources, order, control)?;
         run_function(Role::Reducer, &job.reducer, task, &mut pairs, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
-    } else if let (Function::Command { line }, Some(_)) = (&job.reducer, &task.options.streaming) {
-        // Hadoop starts every reducer, and some write a header or a count.
+    } else if let Function::Command { line } = &job.reducer
+        && (task.options.streaming.is_some() || (setup.reducers == 1 && !task.options.framed_input))
+    {
+        // Some reducers write a header or a count. Hadoop starts them all.
         Command { role: Role::Reducer, line, task, range: None, position: 0 }
             .run(&mut |_| Ok(()), &mut out)?;
     }

@@ -11,6 +11,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use xxhash_rust::xxh3::Xxh3Default;
+
 use super::block::{BLOCK, BlockBuilder, HEADER, MAX_BLOCK, corrupt};
 use super::disk_reserve::Meter;
 use super::groups::Pairs;
@@ -64,6 +66,22 @@ impl Index {
     /// Returns the size of all partitions in bytes.
     pub fn bytes(&self) -> u64 {
         self.0.iter().map(|extent| extent.length).sum()
+    }
+
+    /// Returns a checksum of the pairs in a file with this index. It reads only the headers of the blocks, which
+    /// contain their checksums.
+    pub(super) fn checksum(&self, path: &Path) -> io::Result<u64> {
+        let file = File::open(path)?;
+        let mut hasher = Xxh3Default::new();
+        let mut header = [0; HEADER];
+        let mut offset = 0;
+        while offset < self.bytes() {
+            file.read_exact_at(&mut header, offset)?;
+            hasher.update(&header);
+            let stored = u32::from_le_bytes(header[..4].try_into().expect("four bytes"));
+            offset += HEADER as u64 + u64::from(stored);
+        }
+        Ok(hasher.digest())
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -82,7 +82,7 @@ impl<'a> RunningTask<'a> {
 
     /// Returns whether a mapper may begin in the middle of a file.
     pub(crate) fn can_split(&self, range: &FileRange) -> bool {
-        range.compression == Compression::Plain && !self.options.whole_files
+        range.compression == Compression::Plain && !self.options.whole_files && self.options.table().is_none()
     }
 
     pub(crate) fn partitions(&self) -> Partitions<'_> {

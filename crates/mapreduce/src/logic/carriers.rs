@@ -21,6 +21,7 @@ const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
 
 const ALWAYS_SEPARATOR: &str = "QUORATE_MR_ALWAYS_SEPARATOR";
 const WORKER_DIRECTORY: &str = "QUORATE_MR_WORKER_DIRECTORY";
+/// Only in stored jobs. It is now the rule for all jobs.
 const STRICT_INPUT: &str = "QUORATE_MR_STRICT_INPUT";
 const REPLACES_OBJECTS: &str = "QUORATE_MR_OPTION_REPLACES_OBJECTS";
 const HEADER: &str = "QUORATE_MR_OPTION_HEADER";
@@ -37,6 +38,9 @@ const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
 const FRAMED_INPUT: &str = "QUORATE_MR_OPTION_FRAMED_INPUT";
 const WHOLE_BYTES: &str = "QUORATE_MR_OPTION_WHOLE_BYTES";
 const SPLIT_CSV: &str = "QUORATE_MR_OPTION_SPLIT_CSV";
+const PYTHON: &str = "QUORATE_MR_OPTION_PYTHON";
+const ALLOW_INVALID_TEXT: &str = "QUORATE_MR_OPTION_ALLOW_INVALID_TEXT";
+const LINES_ARE_RECORDS: &str = "QUORATE_MR_OPTION_LINES_ARE_RECORDS";
 const SKIP_BAD_RECORDS: &str = "QUORATE_MR_OPTION_SKIP_BAD_RECORDS";
 const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
 const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
@@ -112,6 +116,7 @@ impl JobOptions {
         let mappers = value(MAPPERS).map(serde_json::from_str).transpose();
         let mappers = mappers.map_err(|error| format!("the job has invalid numbers of mappers: {error}"))?;
         let csv_split = value(SPLIT_CSV).map(serde_json::from_str).transpose();
+        let python = value(PYTHON).map(serde_json::from_str).transpose();
         let max_bad_records = value(SKIP_BAD_RECORDS).map(str::parse::<u64>).transpose();
         Ok(JobOptions {
             always_separator: value(ALWAYS_SEPARATOR).is_some(),
@@ -127,7 +132,9 @@ impl JobOptions {
             streaming: streaming
                 .map_err(|error| format!("the job has invalid rules for Hadoop Streaming: {error}"))?,
             has_new_formats: value(NEW_FORMATS) == Some(ON),
-            strict_input: value(STRICT_INPUT).is_some(),
+            allows_invalid_text: value(ALLOW_INVALID_TEXT) == Some(ON),
+            lines_are_records: value(LINES_ARE_RECORDS) == Some(ON),
+            python: python.map_err(|error| format!("the job has invalid options for Python: {error}"))?,
             record_delimiter: value(RECORD_DELIMITER).filter(|text| !text.is_empty()).map(str::to_owned),
             combines_files: value(COMBINE_FILES) == Some(ON),
             framed_input: value(FRAMED_INPUT) == Some(ON),
@@ -160,7 +167,9 @@ impl JobOptions {
             whole_files,
             streaming,
             has_new_formats,
-            strict_input,
+            allows_invalid_text,
+            lines_are_records,
+            python,
             record_delimiter,
             combines_files,
             framed_input,
@@ -190,7 +199,9 @@ impl JobOptions {
             (WHOLE_FILES, flag(whole_files)),
             (STREAMING, streaming.map(json)),
             (NEW_FORMATS, flag(has_new_formats)),
-            (STRICT_INPUT, flag(strict_input)),
+            (ALLOW_INVALID_TEXT, flag(allows_invalid_text)),
+            (LINES_ARE_RECORDS, flag(lines_are_records)),
+            (PYTHON, python.map(|python| serde_json::json!(python).to_string())),
             (RECORD_DELIMITER, record_delimiter),
             (COMBINE_FILES, flag(combines_files)),
             (FRAMED_INPUT, flag(framed_input)),
@@ -335,9 +346,17 @@ mod tests {
     fn unknown_options_are_dropped_and_invalid_ones_are_refused() {
         let released = job(&[("QUORATE_MR_OPTION_SNAPPY_OR_LZ4", "1")]);
         assert_eq!(stored_and_read(&released).expect("it is valid"), job(&[]));
-        for name in
-            [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES, MAPPERS, SPLIT_CSV]
-        {
+        for name in [
+            ENCODING,
+            SORT_KEYS,
+            PARTITION_KEYS,
+            COMPRESS_OUTPUT,
+            STREAMING,
+            ARCHIVES,
+            MAPPERS,
+            SPLIT_CSV,
+            PYTHON,
+        ] {
             assert!(stored_and_read(&job(&[(name, "later")])).is_err(), "{name}");
         }
     }

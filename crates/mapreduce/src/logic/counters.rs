@@ -37,6 +37,9 @@ pub const SKIPPED_BAD_RECORDS: &str = "skipped bad records";
 /// The counter group for skipped records. Each counter's name gives the location of one record and its problem.
 #[doc(hidden)]
 pub const BAD_RECORD: &str = "skipped bad record";
+/// The group with one counter, which is named after the columns of the CSV file that a task has written.
+#[doc(hidden)]
+pub const CSV_COLUMNS: &str = "columns of CSV output";
 /// The maximum number of counters in the `BAD_RECORD` group. They do not count against the limit for other counters.
 const MAX_NAMED_RECORDS: usize = 100;
 
@@ -132,6 +135,11 @@ impl Counters {
         })
     }
 
+    /// Returns the names of the counters in a group.
+    pub(crate) fn names(&self, group: &str) -> impl Iterator<Item = &str> {
+        self.0.get(group).into_iter().flat_map(BTreeMap::keys).map(String::as_str)
+    }
+
     /// Returns the number of counters that are not built in.
     fn len(&self) -> usize {
         let built_in =
@@ -147,8 +155,7 @@ impl Counters {
     /// Returns the names in the group [`BAD_RECORD`], ordered by file and line.
     #[doc(hidden)]
     pub fn bad_records(&self) -> Vec<&str> {
-        let names = self.0.get(BAD_RECORD).into_iter().flat_map(BTreeMap::keys);
-        let mut names: Vec<&str> = names.map(String::as_str).collect();
+        let mut names: Vec<&str> = self.names(BAD_RECORD).collect();
         names.sort_by_cached_key(|&name| {
             // A number with fewer digits comes first.
             let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());

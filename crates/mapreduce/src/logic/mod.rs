@@ -7,8 +7,9 @@
 //! In reading order:
 //!
 //! * `job`: jobs with their functions and limits; tasks and attempts. `options`: their further options.
-//! * `split`: divides inputs into splits, and chooses the number of reducers. `csv_split`: where CSV can be cut.
+//! * `split`: divides inputs into splits, and chooses the number of reducers.
 //! * `reading`: the options of a job for its input. `text`: encodings and line ends.
+//! * `python`: the options of a job in Python. `csv_split`: those of such a job that 0.8.0 has planned.
 //! * `order`: the order of keys. `key_fields`: parts of keys. `partition`: distributes keys over reducers.
 //! * `naming`: the compression and names of output files. `streaming`: the rules for jobs written for Hadoop.
 //! * `stores`: the URLs of outputs, and the variables that configure object stores.
@@ -48,7 +49,8 @@ pub mod order;
 pub mod partition;
 pub mod problems;
 #[doc(hidden)]
-pub mod reading;
+pub mod python;
+mod reading;
 pub mod record;
 pub mod report;
 pub mod shipped;

@@ -3,17 +3,16 @@
 use super::csv_split::CsvSplit;
 use super::key_fields::KeyFields;
 use super::naming::Codec;
+use super::python::{Python, TableRules};
 use super::shipped::Archive;
 use super::streaming::Streaming;
 use super::text::Encoding;
+use quorate_logic::features::{Level, OLDEST, PYTHON_OBJECTS};
 
 /// The size in bytes at which the log of an attempt begins a new file. Only the last two files are kept.
 pub const LOG_BYTES: u64 = 512 << 10;
 /// The extension of the earlier one.
 pub const EARLIER_LOG: &str = "earlier";
-
-/// In a job with `framed_input`, keys that are equal up to this byte go to the same reducer.
-pub const KEY_VARIANT: u8 = 0;
 
 /// The options of a job. `carriers` encodes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,20 +41,22 @@ pub struct JobOptions {
     pub streaming: Option<Streaming>,
     /// The planner found a compression or a byte order mark that workers below feature level 6 misread.
     pub has_new_formats: bool,
-    /// The planner refuses the job if it would skip a file.
-    pub strict_input: bool,
+    /// Mappers that read text also get lines that are not valid in their encoding.
+    pub allows_invalid_text: bool,
+    /// The user has said that each line is a record, even in a file that is named like a table.
+    pub lines_are_records: bool,
     /// Ends the records of the input, instead of the line ends. Files are then read as bytes, whatever their encoding.
     pub record_delimiter: Option<String>,
     /// One process of a mapper command reads all files of a split, and splits are filled up to their size.
     pub combines_files: bool,
-    /// Like `combines_files`, but the mapper reads frames with the path of their file. It must also accept the plain
-    /// lines of one file, because workers of earlier releases ignore this option.
+    /// Like `combines_files`, but the mapper reads frames with the path of their file.
     pub framed_input: bool,
-    /// With `framed_input`: the frames have the bytes of whole files of any format, instead of lines. Workers of
-    /// earlier releases ignore this option, which the mapper must notice.
+    /// With `framed_input`: the frames have the bytes of whole files of any format, instead of lines.
     pub whole_bytes: bool,
-    /// With `whole_bytes`: large files are CSV, and are divided between their rows.
+    /// With `whole_bytes`, in a job of 0.8.0: large files are CSV, and are divided between their rows.
     pub csv_split: Option<CsvSplit>,
+    /// With `framed_input`: the commands are those of a job in Python.
+    pub python: Option<Python>,
     /// The number of records that all mappers together may skip because they cannot parse them.
     pub max_bad_records: Option<u64>,
     /// The lines of a combiner command stay in the partition of its input, and are divided by
@@ -73,6 +74,17 @@ pub struct JobOptions {
 }
 
 impl JobOptions {
+    /// Returns the feature level that a worker needs for the job.
+    pub fn level(&self) -> Level {
+        let is_new = self.python.is_some() || matches!(self.encoding, Some(Encoding::Other(_)));
+        if is_new { PYTHON_OBJECTS } else { OLDEST }
+    }
+
+    /// Returns how the job reads CSV, if it does.
+    pub fn table(&self) -> Option<&TableRules> {
+        self.python.as_ref()?.table.as_ref()
+    }
+
     /// Returns whether one process of a mapper command reads all files of a split.
     pub(crate) fn has_one_mapper(&self) -> bool {
         self.combines_files || self.framed_input

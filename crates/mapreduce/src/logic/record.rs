@@ -36,8 +36,8 @@ pub struct WorkerIncarnation {
 pub struct TaskResult {
     /// The size of its output in bytes.
     pub bytes: u64,
-    /// The XXH3 checksum (64 bits) of its output, if this is part of the job's output. Otherwise 0, because map output
-    /// contains checksums.
+    /// The XXH3 checksum (64 bits) of its output. For map output, it covers the checksums of the blocks, and workers of
+    /// 0.8.0 report 0.
     pub checksum: u64,
     /// Its counters.
     pub counters: Counters,

@@ -32,6 +32,8 @@ const TASKS_PER_SLOT: u64 = 4;
 const SLACK: u64 = 10;
 /// The input size that justifies another reducer.
 const MIN_BYTES_PER_REDUCER: u64 = 32 << 20;
+/// The same for a job of functions, in which each record costs more.
+const MIN_BYTES_PER_FUNCTION_REDUCER: u64 = 4 << 20;
 /// The maximum input size of a reducer.
 const MAX_BYTES_PER_REDUCER: u64 = 1 << 30;
 
@@ -174,14 +176,31 @@ impl fmt::Display for Split {
 
 /// Returns the size of splits for this amount of input and number of slots.
 pub fn split_bytes(input_bytes: u64, slots: u32) -> u64 {
-    let pieces = u64::from(slots.max(1)) * TASKS_PER_SLOT;
+    piece_bytes(input_bytes, u64::from(slots.max(1)) * TASKS_PER_SLOT)
+}
+
+/// Like [`split_bytes`], for a job of functions. Each of its tasks starts a process, which may load a model.
+pub(crate) fn function_split_bytes(input_bytes: u64, slots: u32) -> u64 {
+    piece_bytes(input_bytes, u64::from(slots.max(1)))
+}
+
+fn piece_bytes(input_bytes: u64, pieces: u64) -> u64 {
     input_bytes.div_ceil(pieces).clamp(MIN_SPLIT, MAX_SPLIT).max(input_bytes.div_ceil(MANY_SPLITS))
 }
 
 /// Returns the number of reducers for this amount of input and number of slots: one for small inputs, one per slot for
 /// larger ones, and more if a reducer would otherwise get too much.
 pub fn reducers(input_bytes: u64, slots: u32) -> u32 {
-    let worthwhile = input_bytes.div_ceil(MIN_BYTES_PER_REDUCER).max(1);
+    reducers_of_size(input_bytes, slots, MIN_BYTES_PER_REDUCER)
+}
+
+/// Like [`reducers`], for a job of functions.
+pub(crate) fn function_reducers(input_bytes: u64, slots: u32) -> u32 {
+    reducers_of_size(input_bytes, slots, MIN_BYTES_PER_FUNCTION_REDUCER)
+}
+
+fn reducers_of_size(input_bytes: u64, slots: u32, min_bytes: u64) -> u32 {
+    let worthwhile = input_bytes.div_ceil(min_bytes).max(1);
     let needed = input_bytes.div_ceil(MAX_BYTES_PER_REDUCER).max(u64::from(slots.max(1)));
     let most = u64::from(super::job::MAX_REDUCERS);
     u32::try_from(worthwhile.min(needed).min(most)).expect("at most MAX_REDUCERS")
@@ -247,7 +266,7 @@ fn join(all: impl Iterator<Item = FileRange>, is_full: IsFull<'_>) -> Vec<Split>
 }
 
 /// Divides a file into ranges of about `range_bytes`.
-fn ranges(file: &InputFile, range_bytes: u64) -> impl Iterator<Item = FileRange> {
+pub(crate) fn ranges(file: &InputFile, range_bytes: u64) -> impl Iterator<Item = FileRange> {
     let InputFile { path, compression, version } = file;
     let step = if *compression == Compression::Plain { range_bytes } else { version.size.max(1) };
     let mut offset = 0;

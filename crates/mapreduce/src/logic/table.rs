@@ -85,6 +85,8 @@ pub struct Task {
     pub avoid: BTreeMap<WorkerId, bool>,
     /// How badly it has fared on each of these workers. A lost attempt or output counts once, a failure twice.
     pub setbacks: BTreeMap<WorkerId, u32>,
+    /// The checksum of the output that was lost last.
+    pub lost_checksum: Option<u64>,
 }
 
 impl Task {
@@ -234,6 +236,7 @@ impl Table {
         let task = self.task_mut(attempt.task);
         if let Some(done) = task.done.take() {
             task.add_setback(done.worker);
+            task.lost_checksum = Some(done.result.checksum);
             let skipped = done.result.counters.get(TASK, SKIPPED_BAD_RECORDS);
             self.bad_records = self.bad_records.saturating_sub(skipped);
         }

@@ -3,6 +3,7 @@
 //! Line ends are searched in the bytes of the file, and each line is decoded by itself. So offsets are those of the
 //! file, and a file can be divided in every encoding.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::str::FromStr;
 
@@ -11,21 +12,11 @@ const CR: u32 = b'\r' as u32;
 
 /// The byte order mark of UTF-8.
 pub(crate) const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-/// The mark of UTF-32LE begins with that of UTF-16LE, so it comes first.
-const MARKS: [(&[u8], Encoding); 5] = [
-    (UTF8_MARK, Encoding::Utf8),
-    (b"\xff\xfe\0\0", Encoding::Utf32Le),
-    (b"\0\0\xfe\xff", Encoding::Utf32Be),
-    (b"\xff\xfe", Encoding::Utf16Le),
-    (b"\xfe\xff", Encoding::Utf16Be),
-];
-/// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes equal their code points.
-const WINDOWS_1252: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
-    '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
+/// The Encoding Standard, and so `encoding_rs`, has no UTF-32. It would take the first mark for that of UTF-16.
+const UTF32_MARKS: [(&[u8], Encoding); 2] =
+    [(b"\xff\xfe\0\0", Encoding::Utf32Le), (b"\0\0\xfe\xff", Encoding::Utf32Be)];
 
-/// The encoding of an input file.
+/// The encoding of an input file. Parse its name, such as `gbk`, to get one that has no variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Encoding {
@@ -42,10 +33,13 @@ pub enum Encoding {
     Utf32Le,
     /// UTF-32, big-endian.
     Utf32Be,
+    /// Any other encoding of the Encoding Standard.
+    #[doc(hidden)]
+    Other(&'static encoding_rs::Encoding),
 }
 
 impl Encoding {
-    const ALL: [Self; 6] =
+    const NAMED: [Self; 6] =
         [Self::Utf8, Self::Latin1, Self::Utf16Le, Self::Utf16Be, Self::Utf32Le, Self::Utf32Be];
 
     #[doc(hidden)]
@@ -57,21 +51,45 @@ impl Encoding {
             Self::Utf16Be => "utf-16be",
             Self::Utf32Le => "utf-32le",
             Self::Utf32Be => "utf-32be",
+            Self::Other(encoding) => encoding.name(),
         }
+    }
+
+    /// Returns the encoding in `encoding_rs`, unless it is UTF-32.
+    fn standard(self) -> Option<&'static encoding_rs::Encoding> {
+        match self {
+            Self::Utf8 => Some(encoding_rs::UTF_8),
+            Self::Latin1 => Some(encoding_rs::WINDOWS_1252),
+            Self::Utf16Le => Some(encoding_rs::UTF_16LE),
+            Self::Utf16Be => Some(encoding_rs::UTF_16BE),
+            Self::Utf32Le | Self::Utf32Be => None,
+            Self::Other(encoding) => Some(encoding),
+        }
+    }
+
+    fn of_standard(encoding: &'static encoding_rs::Encoding) -> Self {
+        Self::NAMED
+            .into_iter()
+            .find(|named| named.standard() == Some(encoding))
+            .unwrap_or(Self::Other(encoding))
     }
 
     /// Returns the encoding that the byte order mark of a file names, and the length of the mark.
     #[doc(hidden)]
     pub fn of_mark(head: &[u8]) -> Option<(Self, usize)> {
-        let found = MARKS.into_iter().find(|(mark, _)| head.starts_with(mark));
-        found.map(|(mark, encoding)| (encoding, mark.len()))
+        match UTF32_MARKS.into_iter().find(|(mark, _)| head.starts_with(mark)) {
+            Some((mark, encoding)) => Some((encoding, mark.len())),
+            None => {
+                encoding_rs::Encoding::for_bom(head).map(|(found, length)| (Self::of_standard(found), length))
+            }
+        }
     }
 
     /// Returns the size of a code unit in bytes.
     #[doc(hidden)]
     pub fn width(self) -> usize {
         match self {
-            Self::Utf8 | Self::Latin1 => 1,
+            Self::Utf8 | Self::Latin1 | Self::Other(_) => 1,
             Self::Utf16Le | Self::Utf16Be => 2,
             Self::Utf32Le | Self::Utf32Be => 4,
         }
@@ -121,59 +139,37 @@ impl Encoding {
         Err(start_of_unit(bytes.len()))
     }
 
-    /// Appends a line in UTF-8. Returns whether it is valid; U+FFFD replaces what is not.
+    /// Returns the text of a line, and whether it is valid. U+FFFD replaces what is not.
     #[doc(hidden)]
-    pub fn decode(self, line: &[u8], out: &mut Vec<u8>) -> bool {
-        let units = (0..line.len()).step_by(self.width()).filter_map(|at| self.unit(line, at));
-        let mut is_valid = true;
-        let mut push = |character: Option<char>| {
-            is_valid &= character.is_some();
-            let character = character.unwrap_or(char::REPLACEMENT_CHARACTER);
-            out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        };
-        match self {
-            Self::Utf8 => {
-                out.extend_from_slice(line);
-                return true;
-            }
-            Self::Latin1 => line.iter().for_each(|byte| match byte {
-                0x80..0xa0 => push(Some(WINDOWS_1252[usize::from(byte - 0x80)])),
-                _ => push(Some(char::from(*byte))),
-            }),
-            Self::Utf16Le | Self::Utf16Be => {
-                char::decode_utf16(units.map(|unit| unit as u16)).for_each(|decoded| push(decoded.ok()));
-            }
-            Self::Utf32Le | Self::Utf32Be => units.for_each(|unit| push(char::from_u32(unit))),
+    pub fn decode(self, line: &[u8]) -> (Cow<'_, str>, bool) {
+        if let Some(encoding) = self.standard() {
+            let (text, has_errors) = encoding.decode_without_bom_handling(line);
+            return (text, !has_errors);
         }
-        if !line.len().is_multiple_of(self.width()) {
-            push(None);
-        }
-        is_valid
+        let characters = (0..line.len()).step_by(4).map(|at| self.unit(line, at).and_then(char::from_u32));
+        let text = characters.clone().map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect();
+        (text, characters.into_iter().all(|it| it.is_some()))
     }
 }
 
-/// Accepts the usual names, in any case, with or without dashes.
+/// Accepts the labels of the Encoding Standard, and the names of the variants with or without dashes.
 impl FromStr for Encoding {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let simple = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "");
-        match simple(name).as_str() {
-            "iso88591" | "windows1252" | "cp1252" => Ok(Self::Latin1),
-            wanted => Self::ALL.into_iter().find(|known| simple(known.name()) == wanted).ok_or_else(|| {
-                let all = Self::ALL.map(Self::name).join(", ");
-                format!("unknown encoding {name:?}; choose one of {all}, or convert the input with iconv")
-            }),
-        }
+        let simple = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "").replace("8sig", "8");
+        let labels =
+            [name.to_owned(), name.replace('_', "-"), simple(name), simple(name).replace("windows", "cp")];
+        let standard =
+            labels.iter().find_map(|label| encoding_rs::Encoding::for_label_no_replacement(label.as_bytes()));
+        let named = Self::NAMED.into_iter().find(|known| simple(known.name()) == simple(name));
+        named.or(standard.map(Self::of_standard)).ok_or_else(|| {
+            format!(
+                "unknown encoding {name:?}; use a name such as utf-8, latin1, utf-16le, windows-1251, gbk or \
+                 shift_jis, or convert the input with iconv"
+            )
+        })
     }
-}
-
-/// Returns whether most of the first bytes of a file are those of ASCII characters in UTF-16.
-pub(crate) fn looks_like_utf16(head: &[u8]) -> bool {
-    let (units, _) = head.as_chunks::<2>();
-    let is_ascii = |unit: u16| matches!(unit, 9 | 10 | 13 | 0x20..0x7f);
-    let count = |read: fn([u8; 2]) -> u16| units.iter().filter(|unit| is_ascii(read(**unit))).count();
-    units.len() > 1 && 2 * count(u16::from_le_bytes).max(count(u16::from_be_bytes)) > units.len()
 }
 
 #[cfg(test)]
@@ -184,13 +180,15 @@ mod tests {
     fn invalid_characters_are_replaced_and_reported() {
         for (encoding, line, expected, is_valid) in [
             (Encoding::Latin1, &b"\x9cuvre \x80 \xe9"[..], "œuvre € é", true),
+            ("GBK".parse().expect("known"), b"\xd6\xd0\xce\xc4", "中文", true),
+            ("cp1251".parse().expect("known"), b"\xe4\xe0", "да", true),
+            ("Shift-JIS".parse().expect("known"), b"\x83\x7c\x83", "ポ\u{fffd}", false),
             (Encoding::Utf16Be, b"\xd8\x3d\xde\x00", "😀", true),
             (Encoding::Utf16Be, b"\xd8\x3d\0a", "\u{fffd}a", false),
             (Encoding::Utf16Le, b"a\0b", "a\u{fffd}", false),
             (Encoding::Utf32Le, b"a\0\0\0\0\0\x11\0", "a\u{fffd}", false),
         ] {
-            let mut out = Vec::new();
-            assert_eq!((encoding.decode(line, &mut out), &out[..]), (is_valid, expected.as_bytes()));
+            assert_eq!(encoding.decode(line), (expected.into(), is_valid));
         }
     }
 

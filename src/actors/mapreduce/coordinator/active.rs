@@ -17,7 +17,6 @@ use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, has_environment, pieces, plan_bytes,
 };
-use crate::logic::features::OLDEST;
 use crate::logic::kv::op::KvError;
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, Records};
 use crate::logic::mapreduce::job::{Output, Phase, Plan};
@@ -201,7 +200,7 @@ impl ActiveCoordinator {
         // Adding a job produces no records.
         self.core.receive(now, input, &mut Records::new());
         if let Some(plan) = &plan {
-            self.core.set_plan(job, plan.clone(), OLDEST);
+            self.core.set_plan(job, plan.clone(), plan.setup.job.options.level());
         }
         let erase_at = plan.as_deref().is_some_and(has_environment).then_some(now);
         self.jobs.insert(job, JobEntry { head, plan, history, erase_at });

@@ -5,7 +5,6 @@
 use serde::Serialize;
 
 use crate::logic::mapreduce::job::{Job, Plan};
-use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::split::{Compression, FileRange, Split};
 use crate::mapreduce::function::Functions;
 use crate::mapreduce::plan::plan;
@@ -38,10 +37,10 @@ pub(super) struct FileSample {
     ends_task: bool,
 }
 
-/// Returns the sample of each input, and the files that the job would skip. `reads_files` means that each record is a
-/// whole file.
-pub(super) fn choose(job: &Job, reads_files: bool) -> Result<(Vec<InputSample>, FileProblems), String> {
-    let (all, skipped) = find(job.clone())?;
+/// Returns the sample of each input.
+pub(super) fn choose(job: &Job) -> Result<Vec<InputSample>, String> {
+    let reads_files = job.options.whole_bytes;
+    let all = find(job.clone())?;
     let shares = job.inputs.len() as u64;
     let of_inputs = if shares == 1 { vec![all] } else { by_input(job, all.len())? };
     let sample = |(name, files): (&String, Vec<FileRange>)| {
@@ -56,15 +55,16 @@ pub(super) fn choose(job: &Job, reads_files: bool) -> Result<(Vec<InputSample>, 
         let has_all_files = chosen.len() == files.len();
         InputSample { name: name.clone(), has_all_files, files: chosen.iter().map(limits).collect() }
     };
-    Ok((job.inputs.iter().zip(of_inputs).map(sample).collect(), skipped))
+    Ok(job.inputs.iter().zip(of_inputs).map(sample).collect())
 }
 
-/// Returns the files that a job reads, and those that it skips.
-fn find(job: Job) -> Result<(Vec<FileRange>, FileProblems), String> {
-    let Plan { splits, skipped, .. } =
-        plan(String::new(), job, 1, &Functions::builtin(), &Control::default())?;
+/// Returns the files that a job reads.
+fn find(mut job: Job) -> Result<Vec<FileRange>, String> {
+    // The job that reads the samples reports a table that is malformed.
+    job.options.python = None;
+    let Plan { splits, .. } = plan(String::new(), job, 1, &Functions::builtin(), &Control::default())?;
     let files: Result<_, _> = splits.iter().flat_map(Split::ranges).collect();
-    Ok((files.map_err(|error| error.to_string())?, skipped))
+    files.map_err(|error| error.to_string())
 }
 
 /// Returns the files of each input of a job that has `total` files.
@@ -73,14 +73,14 @@ fn by_input(job: &Job, total: usize) -> Result<Vec<Vec<FileRange>>, String> {
     let mut of_inputs = Vec::new();
     for input in &job.inputs {
         match find(Job { inputs: vec![input.clone()], ..job.clone() }) {
-            Ok((files, _)) => of_inputs.push(files),
+            Ok(files) => of_inputs.push(files),
             Err(error) => {
                 first_error.get_or_insert(error);
                 of_inputs.push(Vec::new());
             }
         }
     }
-    // An input whose files are all excluded or skipped fails when planned alone, but not as part of the job. So report
+    // An input whose files are all excluded fails when planned alone, but not as part of the job. So report
     // an error only if files are missing from the total.
     match first_error {
         Some(error) if of_inputs.iter().map(Vec::len).sum::<usize>() < total => Err(error),

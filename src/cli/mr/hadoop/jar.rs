@@ -14,7 +14,6 @@ use quorate_hadoop::translate::{Translation, translate};
 
 use super::{HELP, UNKNOWN, failed, print_text};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, show, submit};
 use crate::cli::progress;
 use crate::logic::mapreduce::job::Function;
@@ -125,7 +124,6 @@ fn run_staged(
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
         _ => failed(format!("Job not successful! {}", failure.message)),
     })?;
-    warn_about_input(&report.status.counters, false);
     problems::warn_of_commands(&report.status);
     log::info(" map 100% reduce 100%");
     log::info(format_args!("Job job_{id} completed successfully"));

@@ -13,7 +13,7 @@ use glob::Pattern;
 
 use super::exclude::{Exclusions, invalid_pattern};
 use super::new_formats::is_new;
-use super::{Found, HIDDEN, OpenInput, WILDCARDS, unfinished_output, unsupported_format};
+use super::{Found, OpenInput, WILDCARDS, is_hidden, local_path, unfinished_output, unsupported_format};
 use crate::engine::output::{ATTEMPTS, REPLACEMENT, is_part};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::SUCCESS;
@@ -30,7 +30,7 @@ enum Problem {
     NotUtf8,
     #[error("is neither a file nor a directory")]
     Special,
-    #[error("is a link to a directory, which is not followed")]
+    #[error("is a link to a directory above it")]
     Link,
     #[error("{0}")]
     Format(String),
@@ -52,7 +52,8 @@ pub(super) fn find(
 ) -> Result<(), TaskFailure> {
     let path = Path::new(input);
     let output = fs::canonicalize(output).ok();
-    let mut search = Search { exclusions, any_format, output, found, seen: None };
+    let mut search =
+        Search { exclusions, any_format, output, found, seen: None, root: fs::canonicalize(path).ok() };
     let (base, rest) = split_at_existing(input);
     if !path.exists() && rest.contains(WILDCARDS) {
         return search.add_matches(base, rest);
@@ -83,6 +84,8 @@ struct Search<'a> {
     found: &'a mut Found,
     /// The paths that a pattern has found so far. A pattern may match a directory and files in it.
     seen: Option<HashSet<PathBuf>>,
+    /// The input without links, unless it is a pattern.
+    root: Option<PathBuf>,
 }
 
 impl Search<'_> {
@@ -173,16 +176,22 @@ impl Search<'_> {
         for entry in entries {
             let name = entry.file_name();
             let path = entry.path();
-            if matches!(name.as_encoded_bytes().first(), Some(b'.' | b'_')) {
+            if is_hidden(&name.to_string_lossy()) {
                 continue;
             }
             let relative = format!("{directory}/{}", name.to_string_lossy());
             let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-            if is_link && path.is_dir() && !self.exclusions.matches(&relative) {
-                // Such links may form a cycle.
-                self.skip(&path, Problem::Link);
-            } else {
-                self.add(&path, &relative)?;
+            let target = if is_link && path.is_dir() { fs::canonicalize(&path).ok() } else { None };
+            let is_above = |target: &&PathBuf| {
+                let mut parents = path.ancestors().skip(1).flat_map(fs::canonicalize);
+                parents.any(|parent| parent.starts_with(target))
+            };
+            match target.as_ref().filter(is_above) {
+                None => self.add(&path, &relative)?,
+                // The search is already there.
+                Some(target) if self.root.as_ref().is_some_and(|root| target.starts_with(root)) => {}
+                Some(_) if self.exclusions.matches(&relative) => {}
+                Some(_) => self.skip(&path, Problem::Link),
             }
         }
         Ok(())
@@ -220,10 +229,10 @@ impl Search<'_> {
 /// pattern. The crate `glob` has an option for dots, but then it does not find `.a` with the pattern `.*` either.
 fn matches_hidden(pattern: &str, path: &str) -> bool {
     let count = |text: &str, first: char, is_special: bool| {
-        let hidden = text.split('/').filter(|name| name.starts_with(first));
+        let hidden = text.split('/').filter(|name| name.starts_with(first) && is_hidden(name));
         hidden.filter(|name| matches!(*name, "." | "..") == is_special).count()
     };
-    let mut kinds = HIDDEN.into_iter().flat_map(|first| [(first, false), (first, true)]);
+    let mut kinds = ['.', '_'].into_iter().flat_map(|first| [(first, false), (first, true)]);
     kinds.any(|(first, is_special)| count(path, first, is_special) > count(pattern, first, is_special))
 }
 
@@ -240,6 +249,15 @@ fn without_trailing_stars(pattern: &str) -> (&str, bool) {
         _ if rest == pattern.trim_end_matches('/') => (pattern, false),
         _ => (rest, true),
     }
+}
+
+/// Returns what identifies the entry of an input in its directory and, if it is a link, the entry of its target.
+pub(super) fn place(input: &str) -> (PathBuf, Option<PathBuf>) {
+    let Some(path) = local_path(input).map(Path::new) else { return (input.into(), None) };
+    let directory = fs::canonicalize(path.with_file_name(".")).ok();
+    let entry =
+        directory.zip(path.file_name()).map_or_else(|| path.into(), |(directory, name)| directory.join(name));
+    (entry, path.is_symlink().then(|| fs::canonicalize(path).ok()).flatten())
 }
 
 /// Returns the entries of a directory, or the problem if it cannot be read.
@@ -284,7 +302,7 @@ fn fingerprint(sample: &[u8]) -> u16 {
 
 /// Opens a file one byte before a range, or at its beginning.
 pub(super) fn open(range: &FileRange) -> io::Result<OpenInput<'static>> {
-    let mut file = Arc::new(File::open(super::local_path(&range.file).unwrap_or(&range.file))?);
+    let mut file = Arc::new(File::open(local_path(&range.file).unwrap_or(&range.file))?);
     let path = range.file.clone();
     let version = range.version;
     let mut changes = ChangeDetector { file: file.clone(), path, version, modified: None };
@@ -404,6 +422,35 @@ mod tests {
     }
 
     #[test]
+    fn partitions_and_linked_directories_are_read_and_each_file_only_once() {
+        use std::os::unix::fs::symlink;
+        let dir = tree();
+        let path = |name: &str| dir.path().join(name);
+        for directory in ["d/_year=2020", "other"] {
+            fs::create_dir(path(directory)).expect("created");
+            fs::write(path(directory).join("p"), "p").expect("written");
+        }
+        for (target, link) in [
+            ("f", "d/current"),
+            ("../other", "d/linked"),
+            ("deep", "d/same"),
+            (".", "d/self"),
+            ("../d", "other/back"),
+            ("../c.log", "d/x"),
+            ("../c.log", "d/y"),
+        ] {
+            symlink(target, path(link)).expect("linked");
+        }
+        let inputs = ["d", "d/f", "d/../d/f", "other/p"].map(|input| path(input).display().to_string());
+        let mut found = find(&inputs, &[]).expect("found");
+        found.remove_repeated();
+        let names: Vec<&str> = found.files.iter().map(|file| &file.path[inputs[0].len()..]).collect();
+        assert_eq!(names, ["/_year=2020/p", "/deep/e.txt", "/f", "/linked/p", "/x", "/y"]);
+        assert_eq!(found.skipped.count, 0);
+        assert_eq!(self::names(dir.path(), &["d/*2020"]).expect("found"), ["d/_year=2020/p"]);
+    }
+
+    #[test]
     fn a_named_input_must_be_readable() {
         let dir = tree();
         let error = |input: &str| names(dir.path(), &["a.txt", input]).expect_err(input);
@@ -428,14 +475,14 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_files_in_directories_and_matches_are_skipped_and_listed() {
+    fn unreadable_files_in_directories_and_matches_are_listed() {
         use std::os::unix::ffi::OsStringExt;
         use std::os::unix::fs::symlink;
         let dir = tree();
         let path = |name: &str| dir.path().join("d").join(name);
         fs::write(path("old.lz4"), "text").expect("written");
         symlink("nowhere", path("dangling")).expect("linked");
-        symlink("deep", path("link")).expect("linked");
+        symlink("..", path("link")).expect("linked");
         fs::write(path("").join(std::ffi::OsString::from_vec(b"latin-\xe9".into())), "x").expect("written");
         assert!(std::process::Command::new("mkfifo").arg(path("pipe")).status().expect("it runs").success());
         let root = dir.path().to_str().expect("UTF-8");
@@ -446,7 +493,7 @@ mod tests {
         let expected = [
             "/d/dangling does not exist",
             "/d/latin-\u{fffd} has a name that is not UTF-8; rename it",
-            "/d/link is a link to a directory, which is not followed",
+            "/d/link is a link to a directory above it",
             &format!("/d/old.lz4 {UNSUPPORTED_FORMAT}"),
             "/d/pipe is neither a file nor a directory",
         ];

@@ -1,21 +1,21 @@
 //! Finds and opens the inputs of jobs: files on this machine and objects in stores.
 //!
 //! * `files`: files, directories and patterns. `exclude`: files that are left out. `new_formats`: files that older
-//!   workers cannot read.
+//!   workers cannot read. `names`: which named input a file belongs to.
 //! * `objects`: URLs such as `s3://bucket/key`, if built with the feature `object-store`. Otherwise `objects_disabled`
 //!   replaces it and returns errors. `folder`: what the output of a job needs of a store.
 //!
 //! Callers read both kinds in the same way, but errors differ: an unreadable file fails the job, while network and
 //! server errors may be temporary.
 //!
-//! An input that the user names must be readable. Files that are found in a directory or by a pattern may be
-//! unreadable: they are skipped and listed.
+//! A search lists the unreadable files that it finds in a directory or by a pattern, so that one error names them all.
 //!
 //! Lines and compression are handled by `line_reader` and `decompress`.
 
 mod exclude;
 mod files;
 mod folder;
+pub mod names;
 mod new_formats;
 #[cfg(feature = "object-store")]
 pub mod objects;
@@ -23,6 +23,7 @@ pub mod objects;
 #[path = "objects_disabled.rs"]
 mod objects;
 
+use std::collections::HashSet;
 use std::error::Error;
 use std::io::{self, Read};
 
@@ -40,13 +41,16 @@ use crate::logic::split::{Compression, FileRange, Format, InputFile, Split, is_u
 const MAX_FILES: usize = 1_000_000;
 /// An input that contains one of these is a pattern, unless a file with this name exists.
 const WILDCARDS: [char; 3] = ['*', '?', '['];
-/// Directories and wildcards leave out names that begin with one of these.
-const HIDDEN: [char; 2] = ['.', '_'];
 /// The supported URL schemes.
 const SCHEMES: [&str; 10] = ["s3", "s3a", "gs", "az", "abfs", "abfss", "http", "https", "file", "memory"];
 /// The problem of a file that must not be read as plain lines.
 const UNSUPPORTED_FORMAT: &str =
     "has an unsupported archive or compression format; unpack it, or use .gz, .zst, .bz2 or .xz";
+
+/// Returns whether directories and wildcards leave out this name. A partition such as `_year=2020` is data.
+fn is_hidden(name: &str) -> bool {
+    name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
+}
 
 /// Returns the problem of a file with these first bytes, whose format is not supported. The text follows the path.
 pub(super) fn unsupported_format(head: &[u8]) -> String {
@@ -81,6 +85,28 @@ pub struct Found {
 }
 
 impl Found {
+    /// Returns an error if a file cannot be read. `remedy` says how to leave it out.
+    pub(super) fn check_readable(&self, remedy: &str) -> Result<(), String> {
+        match &self.skipped {
+            FileProblems { count: 0, .. } => Ok(()),
+            FileProblems { count, first } => {
+                Err(format!("input files that cannot be read: {count}; {remedy}\n  {}", first.join("\n  ")))
+            }
+        }
+    }
+
+    /// Removes the files that an earlier input or another path has already found, and the links to found files. Two
+    /// links to the same file elsewhere both stay: stores such as git-annex keep equal contents only once.
+    pub(super) fn remove_repeated(&mut self) {
+        let places: Vec<_> = self.files.iter().map(|file| files::place(&file.path)).collect();
+        let all: HashSet<_> = places.iter().map(|(entry, _)| entry).collect();
+        let mut seen = HashSet::new();
+        let mut is_kept = places
+            .iter()
+            .map(|(entry, target)| seen.insert(entry) && !target.as_ref().is_some_and(|it| all.contains(it)));
+        self.files.retain(|_| is_kept.next().expect("each file has a place"));
+    }
+
     fn add(&mut self, file: InputFile, has_new_format: bool) -> Result<(), TaskFailure> {
         self.has_new_formats |= has_new_format;
         if self.files.len() >= MAX_FILES {
@@ -96,7 +122,7 @@ impl Found {
 /// Finds the files and objects of the inputs.
 ///
 /// An input is a file, a directory, or a pattern with `*`, `?`, `[...]` or `**`. A directory stands for all files below
-/// it, except names that begin with `.` or `_`, which wildcards do not match either. A URL (`s3://bucket/key`) is an
+/// it, except hidden names (`.a`, `_b`), which wildcards do not match either. A URL (`s3://bucket/key`) is an
 /// object, all objects below a prefix, or a pattern in the key. Files whose name, or path below the input, matches a
 /// pattern of `exclude` are left out.
 ///

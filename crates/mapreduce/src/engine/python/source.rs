@@ -34,11 +34,14 @@ fn bound_names(text: &str) -> BTreeSet<&str> {
     targets.flat_map(words).collect()
 }
 
-/// Whether the file has `map_file`, and certainly no `map`. An older job may have a helper with that name.
+/// Whether the file has `map_file`, and certainly no `map` or `map_batch`. It may be the helper of one of these.
 pub fn maps_files(path: &Path) -> bool {
     let text = read(path);
     let names = bound_names(&text);
-    names.contains("map_file") && !names.contains("map") && !text.contains("import *")
+    names.contains("map_file")
+        && !names.contains("map")
+        && !names.contains("map_batch")
+        && !text.contains("import *")
 }
 
 /// Returns the first part of each module that a text imports.

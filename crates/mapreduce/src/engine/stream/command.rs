@@ -8,8 +8,10 @@ use crate::engine::groups::Pairs;
 use crate::engine::input;
 use crate::engine::line_reader::LineReader;
 use crate::engine::part_writer::{write_joined, write_pair};
+use crate::engine::python;
 use crate::engine::sink::Sink;
 use crate::engine::task::RunningTask;
+use crate::logic::counters::{REDUCE_INPUT_RECORDS, TASK};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
@@ -89,11 +91,8 @@ impl Command<'_> {
         for (name, old_name, value) in renamed {
             variables.extend([(name.to_owned(), value.clone()), (old_name.to_owned(), value)]);
         }
-        if self.task.options.framed_input && self.role == Role::Mapper {
+        if self.task.options.framed_input {
             variables.push((frames::VARIABLE.to_owned(), frames::content(&self.task.options).to_owned()));
-            if self.task.sample_deadline.is_some() {
-                variables.push((frames::SAMPLE_VARIABLE.to_owned(), "1".to_owned()));
-            }
         }
         variables.extend(job.environment.iter().cloned());
         variables
@@ -107,7 +106,7 @@ impl Command<'_> {
         stdin: &mut dyn Write,
     ) -> io::Result<()> {
         if self.task.options.framed_input {
-            return frames::write(range, records, stdin);
+            return frames::write(range, records, &self.task.options, stdin);
         }
         let rules = &self.task.options.streaming;
         while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
@@ -127,6 +126,15 @@ impl Command<'_> {
         pairs: &mut P,
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
+        if self.task.options.python.is_some() {
+            let mut uncounted = 0;
+            self.run(
+                &mut |stdin| python::write_groups(pairs, self.task, stdin).map(|it| uncounted = it),
+                out,
+            )?;
+            out.counter(TASK, REDUCE_INPUT_RECORDS, uncounted);
+            return Ok(());
+        }
         let separator = self.task.setup.job.fields.separator;
         let no_value = if self.task.options.always_separator { EMPTY_VALUE } else { &[] };
         let rules = &self.task.options.streaming;
@@ -148,13 +156,13 @@ impl Command<'_> {
     }
 
     /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
-    pub(crate) fn run(&self, feed: InputWriter<'_>, out: &mut impl Sink) -> Result<(), TaskFailure> {
+    pub(crate) fn run<S: Sink>(&self, feed: InputWriter<'_>, out: &mut S) -> Result<(), TaskFailure> {
         let RunningTask { setup, options, .. } = self.task;
         let is_output = self.role == Role::Reducer || setup.is_map_only();
         let cut = options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
         let is_hadoop_combiner = options.hadoop_combiner && self.role == Role::Combiner;
         let mut is_first = true;
-        let mut add_line = |line: &[u8]| {
+        let mut add_line = |out: &mut S, line: &[u8]| {
             if is_hadoop_combiner && let Some(rules) = &options.streaming {
                 let (key, value) = rules.cut_combined(line);
                 return out.push(key, value);
@@ -167,7 +175,10 @@ impl Command<'_> {
             };
             out.push(key, value)
         };
-        let counters = process::run(self, feed, &mut |pipe| process::read_lines(pipe, self, &mut add_line))?;
+        let counters = process::run(self, feed, &mut |pipe| match options.python {
+            Some(_) if !is_output => python::read_groups(pipe, self.task, out),
+            _ => process::read_lines(pipe, self, |line| add_line(out, line)),
+        })?;
         for (group, name, amount) in counters.iter() {
             out.counter(group, name, amount);
         }

@@ -9,6 +9,7 @@
 //! * `frames`: the input of a mapper that reads several files and needs their paths.
 //! * `hadoop`: what differs for jobs that were written for Hadoop.
 //! * `process`: runs the command, writes its input and reads its output. `unread`: notices that it reads.
+//! * `pipelines`: notices that a command before a `|` has failed.
 //! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
 //! * `stderr`: reads counters and error messages from its standard error, and keeps the rest in a log.
 //! * `explain`: the error message if it fails.
@@ -25,13 +26,14 @@ mod frames;
 mod hadoop;
 mod line_ends;
 mod orphans;
+mod pipelines;
 mod process;
 mod programs;
 mod stderr;
 mod unread;
 
 pub(super) use command::Command;
-pub(super) use frames::write_file;
+pub(super) use frames::{source, write_file, write_frame};
 pub use orphans::Guarded;
 pub(super) use programs::{SHELL, add_file, make_runnable, spawn, wait_for_starts};
 pub(super) use stderr::Remarks;

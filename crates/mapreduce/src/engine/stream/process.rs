@@ -1,6 +1,8 @@
 //! Runs a command: writes its input, reads its output, and waits for its end.
 
-use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, PipeWriter, Read, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, PipeWriter, Read, Seek, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ChildStdout, ExitStatus, Stdio};
@@ -11,6 +13,7 @@ use super::command::{Command, InputWriter};
 use super::explain::explain;
 use super::line_ends::LineEnds;
 use super::orphans::Guarded;
+use super::pipelines::{DESCRIPTOR, Pipelines};
 use super::programs;
 use super::stderr::{Remarks, read_stderr};
 use crate::engine::input::task_failure_in;
@@ -38,7 +41,13 @@ pub(super) fn run(
     let _marked = Guarded::mark(control.process_mark());
     let cannot_start = |error| TaskFailure::machine(format!("cannot start sh: {error}"));
     let pipe = io::pipe().map_err(cannot_start)?;
-    let mut child = start(command, &place, &pipe.0).map_err(cannot_start)?;
+    if command.task.options.framed_input {
+        enlarge(&pipe.0);
+    }
+    let pipelines = Pipelines::of(command.line);
+    let reports = pipelines.as_ref().map(|_| report_file()).transpose().map_err(cannot_start)?;
+    let script = pipelines.as_ref().map_or(command.line.to_owned(), Pipelines::script);
+    let mut child = start(command, &script, reports.as_ref(), &place, &pipe.0).map_err(cannot_start)?;
     let group = i32::try_from(child.id()).expect("a process id is positive");
     let guarded = Guarded::group(group);
     control.add_group(group);
@@ -62,6 +71,18 @@ pub(super) fn run(
     // A function may end its process with code 0, and the rest of the input would be missing from the output.
     if status.success() && command.task.options.framed_input && !remarks.is_complete {
         return Err(explain(command, "exited with code 0 before it had processed all input", &remarks.tail));
+    }
+    if let Some((pipelines, mut reports)) = pipelines.zip(reports) {
+        let reports = reports.rewind().and_then(|()| io::read_to_string(reports));
+        let reports =
+            reports.map_err(|error| TaskFailure::machine(format!("cannot read exit codes: {error}")))?;
+        if let Some((stage, code)) = pipelines.failure(&reports) {
+            let ending = exit_text(ExitStatus::from_raw(i32::from(code) << 8), "");
+            let reason = format!(
+                "failed, because `{stage}` {ending}; if that is normal, write `{{ {stage} || true; }}`"
+            );
+            return Err(explain(command, &reason, &remarks.tail));
+        }
     }
     if status.success() {
         control.remarks.lock().append(&remarks);
@@ -94,7 +115,31 @@ fn prepare_place(command: &Command<'_>) -> Result<CommandLocation, TaskFailure> 
     Ok(workspace.place())
 }
 
-fn start(command: &Command<'_>, place: &CommandLocation, stdin: &PipeReader) -> io::Result<Child> {
+/// Lets a pipe hold a few frames, so that the engine and the command do not wake each other within each one.
+fn enlarge(pipe: &PipeReader) {
+    #[cfg(target_os = "linux")]
+    // SAFETY: the call takes only numbers. If it fails, the pipe keeps its size.
+    unsafe {
+        libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, 512 << 10);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = pipe;
+}
+
+/// Returns a file without a name, to which several processes can append.
+fn report_file() -> io::Result<File> {
+    let file = tempfile::tempfile()?;
+    rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::APPEND)?;
+    Ok(file)
+}
+
+fn start(
+    command: &Command<'_>,
+    script: &str,
+    reports: Option<&File>,
+    place: &CommandLocation,
+    stdin: &PipeReader,
+) -> io::Result<Child> {
     let mut shell = std::process::Command::new(programs::SHELL);
     shell.envs(place.temporary.iter().map(|directory| ("TMPDIR", directory)));
     shell.arg0("sh").arg("-c").envs(command.environment());
@@ -109,9 +154,19 @@ fn start(command: &Command<'_>, place: &CommandLocation, stdin: &PipeReader) -> 
         let path = of_job.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH"));
         programs::prepare(directory, command.line)?;
         shell.env("PATH", programs::search_path(directory, path));
-        shell.arg(programs::with_aliases(directory, command.line));
+        shell.arg(programs::aliases(directory, command.line) + script);
     } else {
-        shell.arg(command.line);
+        shell.arg(script);
+    }
+    if let Some(reports) = reports.map(File::as_raw_fd) {
+        // SAFETY: the closure makes only system calls, which are allowed between fork and exec.
+        unsafe {
+            shell.pre_exec(move || {
+                let failed =
+                    libc::dup2(reports, DESCRIPTOR) < 0 || libc::fcntl(DESCRIPTOR, libc::F_SETFD, 0) < 0;
+                if failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+            });
+        }
     }
     shell
         .env(PROCESS_MARK, command.task.control.process_mark())

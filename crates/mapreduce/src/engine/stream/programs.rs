@@ -180,11 +180,10 @@ pub(super) fn search_path(directory: &Path, path: Option<OsString>) -> OsString 
     all
 }
 
-/// Returns a command line in which shipped programs also come before the built-in commands of the shell.
-pub(super) fn with_aliases(directory: &Path, line: &str) -> String {
+/// Returns lines that let the shipped programs of a command line also come before the built-in commands of the shell.
+pub(super) fn aliases(directory: &Path, line: &str) -> String {
     let is_shipped = |name: &&str| BUILT_IN.contains(name) && directory.join(name).is_file();
-    let aliases = programs(line).filter(is_shipped).map(|name| format!("alias {name}=./{name}\n"));
-    aliases.chain([line.to_owned()]).collect()
+    programs(line).filter(is_shipped).map(|name| format!("alias {name}=./{name}\n")).collect()
 }
 
 /// Returns why the shell may be unable to run a script that a command line names, and the remedy. `option` ships

@@ -16,15 +16,15 @@
 //! * `assign`: assigns tasks to workers. `backoff`: delays retries after failures that may pass.
 //! * `reachability`: which worker is to blame for a failed fetch. `failing`: workers that fail where others succeed.
 //! * `losses`: handles lost workers, stalled attempts, and output that is lost or never collected.
-//! * `bad_records`: fails a job whose tasks have skipped too many records.
+//! * `results`: accepts the result of an attempt, and repeats reducers if map output has changed.
 //! * `status`: the status of a job, for users. `waits`: why its tasks do not run.
 
 mod assign;
 mod backoff;
-mod bad_records;
 mod failing;
 mod losses;
 mod reachability;
+mod results;
 mod status;
 mod tracker;
 mod waits;
@@ -567,10 +567,7 @@ impl Coordinator {
             Ending::Done(mut result) => {
                 let is_full = self.jobs.get(&job).is_some_and(|entry| entry.stderr_bytes >= MAX_STDERR_BYTES);
                 keep_end(&mut result.stderr, if is_full { SHORT_STDERR_BYTES } else { STDERR_BYTES });
-                match self.jobs.get(&job).and_then(|entry| entry.too_many_bad_records(&result)) {
-                    Some(failure) => JobEvent::Failed { attempt, failure },
-                    None => JobEvent::Done { attempt, result },
-                }
+                self.accept(job, attempt, result)
             }
             Ending::Failed(failure) if failure.cause == Cause::Cancelled => {
                 JobEvent::Lost { attempt, why: "its worker was told to stop".to_owned() }
@@ -602,7 +599,7 @@ impl Coordinator {
                 JobEvent::Lost { attempt, why }
             }
         };
-        // The record is valid, because the attempt is running, unless the fetch failure has just ended the job.
+        // The record is valid, because the attempt is running, unless an event above has just ended the job.
         let _ = self.apply(job, record);
     }
 }

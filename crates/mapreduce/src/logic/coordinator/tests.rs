@@ -2,6 +2,7 @@ mod bad_records;
 mod broken_workers;
 mod liveness;
 mod outages;
+mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -897,6 +898,10 @@ struct History {
     faults: bool,
     /// The longest attempt on a worker that is not broken.
     max_ticks: u32,
+    /// Whether each attempt of a map task has other output.
+    has_random_keys: bool,
+    /// The map outputs that each reduce attempt has read.
+    read: BTreeMap<Attempt, BTreeSet<Attempt>>,
 }
 
 impl History {
@@ -927,6 +932,8 @@ impl History {
             orders: Vec::new(),
             faults: true,
             max_ticks: 30,
+            has_random_keys: false,
+            read: BTreeMap::new(),
         };
         history.step(Input::Job { job: JOB, spec, records: Vec::new() });
         history
@@ -1054,7 +1061,9 @@ impl History {
                 worker.ended.push((attempt, failed("random failure")));
             } else {
                 worker.outputs.insert(attempt);
-                worker.ended.push((attempt, done()));
+                let Ending::Done(result) = done() else { unreachable!() };
+                let checksum = if self.has_random_keys { attempt.number.into() } else { 0 };
+                worker.ended.push((attempt, Ending::Done(TaskResult { checksum, ..result })));
             }
         }
         let mut report = report(worker.incarnation, 2);
@@ -1101,6 +1110,13 @@ impl History {
                 !source.up || !source.outputs.contains(map)
             });
             let missing = missing.filter(|_| attempt.task.phase == Phase::Reduce);
+            // A reducer that waits keeps what it has fetched.
+            let read = self.read.entry(attempt).or_default();
+            for (map, _) in sources.iter().take_while(|source| Some(*source) != missing) {
+                if !read.iter().any(|earlier| earlier.task == map.task) {
+                    read.insert(*map);
+                }
+            }
             if let Some((map, worker)) = missing {
                 let gone = self.workers[usize::try_from(worker.0).expect("small")].up;
                 let fetch_failed = Ending::FetchFailed { map: *map, more: vec![], gone, why: String::new() };

@@ -7,7 +7,7 @@ use quorate_buckets::{Bucket, Entry, Error, Kind, Listing, ObjectUrl, unreadable
 
 use super::{failure, version};
 use crate::engine::input::exclude::{Exclusions, OPTIONS, invalid_pattern};
-use crate::engine::input::{HIDDEN, WILDCARDS, unfinished_output};
+use crate::engine::input::{WILDCARDS, is_hidden, unfinished_output};
 use crate::engine::output::{ATTEMPTS, is_part};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::SUCCESS;
@@ -186,7 +186,9 @@ impl Filter {
                 let options = MatchOptions { require_literal_leading_dot: true, ..OPTIONS };
                 let mut ends = key.match_indices('/').map(|(at, _)| at).chain([key.len()]);
                 // With more such names than the pattern, a wildcard has matched the `_` of one.
-                let underscored = |path: &str| path.split('/').filter(|name| name.starts_with('_')).count();
+                let underscored = |path: &str| {
+                    path.split('/').filter(|name| name.starts_with('_') && is_hidden(name)).count()
+                };
                 underscored(key) <= underscored(pattern.as_str())
                     && ends.any(|end| pattern.matches_with(&key[..end], options) && is_visible(&key[end..]))
             }
@@ -194,9 +196,9 @@ impl Filter {
     }
 }
 
-/// Returns whether no part of the path begins with `.` or `_`.
+/// Returns whether no part of the path is hidden.
 fn is_visible(suffix: &str) -> bool {
-    !suffix.split('/').any(|name| name.starts_with(HIDDEN))
+    !suffix.split('/').any(is_hidden)
 }
 
 #[cfg(test)]
@@ -223,6 +225,13 @@ mod tests {
         assert_eq!(find("?.[lt]*"), ["a.txt", "b.txt", "c.log"]);
         assert_eq!(find(""), ["a.txt", "b.txt", "c.log", "d/deep/e.txt", "d/f", "odd[1].txt"]);
         assert!(Filter::new("a/[.txt").is_err_and(|error| error.contains("is invalid")));
+    }
+
+    #[test]
+    fn a_partition_with_an_underscore_is_not_hidden() {
+        for pattern in ["t", "t/*", "**/p"] {
+            assert!(Filter::new(pattern).expect("a pattern").matches("t/_year=2020/p"), "{pattern}");
+        }
     }
 
     #[test]

@@ -9,10 +9,10 @@ import os
 
 from .difference import first_difference, first_unequal
 from .functions import hide_unrelated
-from .pairs import decode_key
+from .inputs import reader
 from .report import SHOWN_CHARACTERS, shown, tell
 from .sample import Sample, store_samples
-from .tasks import INPUT_DESCRIPTOR, reader
+from .tasks import INPUT_DESCRIPTOR
 from .trials import TrialError, Trials
 
 TYPE_CHECKING = False
@@ -32,7 +32,6 @@ CAUSES_IN_MAP = [
 CAUSES_IN_REDUCE = [
     "map sets a variable that reduce reads, but tasks share no variables. Yield it as a part of the values.",
     "reduce keeps something from earlier keys, such as a counter, but each reducer has its own. Use --reducers 1.",
-    "reduce takes the values for a list, but they can be read once. Begin with `values = list(values)`.",
 ]
 CAUSES_IN_COMBINE = [
     "combine runs on any portions of the values, or not at all, so reduce must give the same with and without it."
@@ -51,7 +50,7 @@ def excerpt(line: str | None, start: int) -> str:
 
 def place_of(key: Any, trials: Trials) -> str:
     if trials.has_reducers:
-        return f"the key {shown(decode_key(key))}"
+        return f"the key {trials.shown_keys.get(key, key)}"
     path, record = trials.records[key]
     return path if isinstance(record, io.IOBase) else f"this record of {path}: {shown(record)}"
 
@@ -83,8 +82,8 @@ def inconclusive(text: str) -> Result:
 
 def compare(trials: Trials) -> Result:
     sample = trials.sample
-    if sample.errors:
-        return "failed", f"The input cannot be read: {sample.errors[0]}", []
+    if sample.error:
+        return "failed", f"The input cannot be read: {sample.error}", []
     if not sample.records:
         return inconclusive("the sample has no records, so there is nothing to check.")
     try:
@@ -136,7 +135,7 @@ def check(file: str, settings_text: str) -> None:
     settings = json.loads(settings_text)
     directory = os.environ.pop("QUORATE_CHECK_DIRECTORY")
     if os.environ.pop("QUORATE_CHECK_STEP") == "sample":
-        store_samples(reader({**settings, "split_csv": False, "whole_files": True}), INPUT_DESCRIPTOR, directory)
+        store_samples(lambda source: reader(settings)(source, settings), INPUT_DESCRIPTOR, directory)
     else:
         sample = Sample(directory)
         hide_unrelated(settings["neighbours"])

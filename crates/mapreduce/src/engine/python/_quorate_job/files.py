@@ -1,13 +1,12 @@
-"""Notices when the functions take the working directory of their task for the directory of the user."""
+"""Fails a task when the functions take the working directory of their task for the directory of the user."""
 
 from __future__ import annotations
 
 import itertools
 import os
-import re
 import sys
 
-from .report import WORKING_DIRECTORY, warn
+from .report import WORKING_DIRECTORY, stop
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -68,9 +67,9 @@ class FileWatch:
         if not name or name.startswith(("/", "<")) or "__pycache__" in name or os.path.exists(path):
             return
         if any(os.path.exists(os.path.join(home, name)) for home in self.homes):
-            warn(
-                f"the job looks for {name[-50:]} but tasks have only the files that are shipped",
-                "ship it or its directory with --file, or use an absolute path",
+            stop(
+                f"the job looks for {name}, but tasks have only the files that are shipped; ship it or its directory"
+                " with --file, or use an absolute path"
             )
 
     def look_for_matches(self, pattern: str) -> None:
@@ -81,12 +80,10 @@ class FileWatch:
             for match in itertools.islice(glob.iglob(os.path.join(glob.escape(home), pattern)), 1):
                 self.look_for(os.path.relpath(match, home))
 
-    def warn_of_written_files(self) -> None:
+    def check_written_files(self) -> None:
         written = [path for path, version in versions().items() if self.before.get(path) != version]
         if written:
-            # A name with the number of a task or a process would make a warning for each task.
-            name = re.sub(r"\d+", "*", os.path.relpath(min(written), WORKING_DIRECTORY))
-            warn(
-                f"the job has written {name[-40:]} to the directory of a task which is then deleted",
-                "yield the data, or write to an absolute path; for temporary files, use the module tempfile",
+            stop(
+                f"the job has written {relative(min(written))} to the directory of its task, which is deleted; yield"
+                " the data, or write to an absolute path; remove a temporary file, or use the module tempfile"
             )

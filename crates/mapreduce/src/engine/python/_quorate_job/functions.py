@@ -14,8 +14,8 @@ from importlib.util import module_from_spec, spec_from_file_location
 from numbers import Number
 from types import FunctionType
 
-from .report import fail, shown, warn, watch
-from .values import values_of
+from .report import fail, shown
+from .values import Values
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,10 @@ HIDDEN: dict[str, Callable[..., Any]] = {"map": builtins.map, "reduce": functool
 CO_GENERATOR = 0x20
 # A check of the combiner uses this many values.
 CHECKED_VALUES = 20
+# A difference counts if this many repetitions give the same results, which a random choice of a value does not.
+REPETITIONS = 30
+# Sums of 32-bit floats may differ by this share of their largest term.
+TOLERANCE = 1e-5
 
 # Each stand-in and the function of the user, by the identity of the stand-in.
 originals: dict[int, tuple[Any, Any]] = {}
@@ -123,31 +127,33 @@ def only_yields(function: Any) -> bool:
 
 
 def checked(name: str, function: Function) -> Function:
-    """Returns a function that yields what this one yields or returns, and says if that is probably a mistake."""
+    """Returns a function that yields what this one yields or returns, and fails if that could be meant otherwise."""
 
     def call(first: Any, second: Any) -> Iterator[Any]:
         result: Any = function(first, second)
         if type(result) is not list and not has_items(name, result):
             return
         if type(result) is list and len(result) == 2 and type(result[1]) in (int, float):
-            warn(f"{name} returns a list of two which counts as two items", "for one pair, write `yield key, value`")
+            raise TypeError(f"{name} has returned {shown(result)}; for one pair, write `yield key, value`")
         dropped = yield from result
         if dropped is not None and not (type(dropped) in (list, tuple, bool) and not dropped):
-            warn(f"{name} both yields and returns a value; what it returns is dropped", "write `yield` before `return`")
+            raise TypeError(f"{name} returns {shown(dropped)} after a `yield`, which drops it; yield that, too")
 
     return function if only_yields(function) else call
 
 
 def has_items(name: str, result: Any) -> bool:
+    if hasattr(result, "ndim"):
+        raise TypeError(f"{name} has returned a {type(result).__name__}; yield its rows, or a series' `.items()`")
     if isinstance(result, (tuple, dict, str, bytes)) and result:
         if not all(isinstance(item, (tuple, list)) for item in result):
             raise TypeError(f"{name} has returned {shown(result)}, which is not a list of pairs")
         if isinstance(result, dict):
-            warn(f"{name} returns a dict whose values are dropped", "return its `.items()`")
-        elif len(result) == 2:
-            warn(f"{name} returns a pair of pairs which counts as two pairs", "yield one pair, or return a list of two")
+            raise TypeError(f"{name} has returned a dict, whose values would be dropped; return its `.items()`")
+        if len(result) == 2:
+            raise TypeError(f"{name} has returned a pair of pairs; yield it as one pair, or return a list of two")
     if name == "reduce" and type(result) in (int, float) and not result:
-        warn("reduce returns a number which is dropped", "write `yield key, number`")
+        raise TypeError(f"reduce has returned {result}, which is not a list of pairs; write `yield key, number`")
     return bool(result)
 
 
@@ -157,24 +163,40 @@ def numbers_in(value: Any) -> list[float] | None:
 
 
 def check_combiner(combine: Function, key: Any, values: list[Any]) -> None:
-    """Warns if combining numbers in two steps gives another result than in one, as counting and averaging do."""
+    """Fails if combining numbers or strings in two steps gives another number than in one, as averaging does."""
+    sample = values[:CHECKED_VALUES]
+    if not all(type(value) is str or numbers_in(value) for value in sample):
+        return
 
     def combined(values: list[Any]) -> list[Any]:
-        return [value for _, value in combine(key, values_of([watch("values", values)]))]
+        return [value for _, value in combine(key, Values(values))]
 
-    sample = values[:CHECKED_VALUES]
-    if not all(numbers_in(value) for value in sample):
-        return
-    try:
+    def results(further: Any) -> tuple[Any, Any]:
         # Other results, such as a random sample of the values, may differ and still be right.
-        (at_once,) = combined([*sample, sample[0]])
-        (in_steps,) = combined([*combined(sample), sample[0]])
-        pairs = zip(numbers_in(at_once) or [], numbers_in(in_steps) or [])
-        differs = any(a == a and not math.isclose(a, b, rel_tol=1e-6, abs_tol=1e-6) for a, b in pairs)
+        (at_once,) = combined([*sample, further])
+        (in_steps,) = combined([*combined(sample[:]), further])
+        return at_once, in_steps
+
+    def differs(further: Any) -> bool:
+        first = results(further)
+        columns = zip(*(numbers_in(value) or [] for value in (*first, *filter(numbers_in, [*sample, further]))))
+        is_close = (
+            a != a or math.isclose(a, b, rel_tol=TOLERANCE, abs_tol=TOLERANCE * float(max(map(abs, terms), default=0)))
+            for a, b, *terms in columns
+        )
+        return not all(is_close) and all(results(further) == first for _ in range(REPETITIONS))
+
+    try:
+        further = [min(sample), max(sample)]
+        if further[0] == further[1] and type(sample[0]) is not str:
+            # The mean of equal values hides its weight.
+            doubled = [2 * number + 1 for number in numbers_in(sample[0]) or []]
+            further[1] = tuple(doubled) if type(sample[0]) is tuple else doubled[0]
+        is_wrong = any(map(differs, further))
     except Exception:
         return
-    if differs:
-        warn(
-            "combine gives another result in two steps than in one; so the output depends on the splits",
-            "remove it, or combine sums and counts instead of averages and lengths",
+    if is_wrong:
+        raise ValueError(
+            "combine gives another result in two steps than in one, so the output would depend on the splits; remove"
+            " it, or combine sums and counts instead of averages, lengths and rounded numbers"
         )

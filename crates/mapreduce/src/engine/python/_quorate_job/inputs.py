@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import functools
 import io
+import itertools
 import json
+import operator
 import os
 
-from .report import WORKING_DIRECTORY, InputError, count, gauges, shown, watch
+from .report import InputError, count, gauges, shown, unnamed_file, watch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from typing import Any, BinaryIO
 
     # The input of a mapper in portions: the path of a file, and some of its records.
@@ -28,8 +30,40 @@ STORED_NAMES = 10_000
 # The name of a counter has 128 bytes, and must also hold the line and the problem.
 NAMED_PATH_BYTES = 64
 
-FRAMES = os.environ.pop("quorate_framed_input", None)
-IS_SAMPLE = os.environ.pop("quorate_sample", None) is not None
+# A batch of records ends when they had this size in the input.
+MAX_BATCH_BYTES = 32 << 20
+DEFAULT_BATCH_SIZE = 1000
+
+
+class NamedPath(str):
+    """The path of a file whose input has a name."""
+
+    input: str
+
+
+class Position:
+    """Where the reader is. It is only computed for an error."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        # The number of the line of the last record, or 0 if that is not known.
+        self.line: Callable[[], int] = lambda: 0
+        # Returns the last record with the columns that map does not use.
+        self.whole_row: Callable[[], Any] | None = None
+        # Whether lines are counted from the start of the task's part of the file.
+        self.is_relative = False
+        # The first line of the last batch.
+        self.batch_line = 0
+
+    def describe(self, path: str, number: int) -> str:
+        # Only the first file of a task can lack its beginning.
+        is_part = self.is_relative and path == os.environ["mapreduce_map_input_file"]
+        start = int(os.environ["mapreduce_map_input_start"]) if is_part else 0
+        earlier = lines_before(path, start) if start else 0
+        return f"line {number} after byte {start}" if earlier is None else f"line {earlier + number}"
+
+
+position = Position()
 
 
 class BadRecords:
@@ -60,42 +94,54 @@ class BadRecords:
             count("skipped bad records", self.skipped)
 
 
+@functools.lru_cache(maxsize=1)
+def path_of(source: bytes) -> str:
+    path, _, name = source.decode().partition("\0")
+    if not name:
+        return path
+    named = NamedPath(path)
+    named.input = name
+    return named
+
+
 def read_frames(source: BinaryIO) -> Iterator[tuple[str, bytes]]:
     for header in source:
         path, data = (source.read(int(size)) for size in header.split())
-        yield path.decode(errors="surrogateescape"), data
+        position.bytes += len(data)
+        yield path_of(path), data
 
 
-def read_blocks(source: BinaryIO, errors: str) -> Iterator[str]:
-    """Yields whole lines, without the end of the last one."""
-    while block := source.read(BUFFER_BYTES) + source.readline():
-        yield block[:-1].decode(errors=errors)
-
-
-def read_lines(source: BinaryIO) -> Portions:
-    # Workers of earlier releases start a mapper for each file, and send plain lines.
-    if FRAMES is None:
-        for block in read_blocks(source, "surrogateescape"):
-            yield os.environ["mapreduce_map_input_file"], watch("lines", block.split("\n"))
-        return
+def read_lines(source: BinaryIO, settings: dict[str, Any]) -> Portions:
+    previous = None
+    end = 0
+    position.is_relative = True
+    position.line = lambda: end - operator.length_hint(unread)
     for path, data in read_frames(source):
-        yield path, watch("lines", data[:-1].decode(errors="surrogateescape").split("\n"))
+        if path != previous:
+            has_other_header = (
+                settings["header"] and previous is None and os.environ["mapreduce_map_input_start"] != "0"
+            )
+            previous = path
+            end = -1 if has_other_header else 0
+        lines = data.decode(errors="surrogateescape").split("\n")
+        lines.pop()
+        end += len(lines)
+        unread = watch("lines", lines)
+        yield path, unread
 
 
 def read_json_lines(source: BinaryIO, settings: dict[str, Any]) -> Portions:
     bad_records = BadRecords(settings)
-    number = 0
 
     def parse(path: str, lines: Iterable[str]) -> Iterator[Any]:
-        nonlocal number
         for line in lines:
-            number += 1
             try:
-                value = json.loads(line)
+                # Files that were joined have byte order marks in the middle.
+                value = json.loads(line.lstrip("\ufeff"))
             except (ValueError, RecursionError) as error:
                 if not line.strip():
                     continue
-                place = line_in_file(path, number)
+                place = position.describe(path, position.line())
                 problem = f"not JSON ({getattr(error, 'msg', error)})"
                 remedy = "each line must be one value, so read a whole document with map_file"
                 failure = InputError(f"{path}, {place}: {shown(line)} is {problem}; {remedy}")
@@ -103,20 +149,33 @@ def read_json_lines(source: BinaryIO, settings: dict[str, Any]) -> Portions:
                 continue
             yield value
 
-    previous = None
-    for path, lines in read_lines(source):
-        if path != previous:
-            previous = path
-            number = 0
+    for path, lines in read_lines(source, settings):
         yield path, parse(path, lines)
     bad_records.report()
 
 
-def line_in_file(path: str, number: int) -> str:
-    """Returns where a line of this task is in its file. Only the first file of a task can lack its beginning."""
-    start = int(os.environ["mapreduce_map_input_start"]) if path == os.environ["mapreduce_map_input_file"] else 0
-    earlier = lines_before(path, start) if start else 0
-    return f"line {number} after byte {start}" if earlier is None else f"line {earlier + number}"
+def in_batches(portions: Portions, size: int) -> Portions:
+    """Makes one record of each list of up to `size` records of a file."""
+    batch: list[Any] = []
+    batch_path = ""
+    start = 0
+    for path, records in portions:
+        if batch and (path != batch_path or position.bytes - start > MAX_BATCH_BYTES):
+            yield batch_path, watch("batches", [batch])
+            batch = []
+        unread = iter(records)
+        for record in unread:
+            if not batch:
+                batch_path = path
+                start = position.bytes
+                position.batch_line = position.line()
+            batch.append(record)
+            batch += itertools.islice(unread, size - len(batch))
+            if len(batch) == size:
+                yield path, watch("batches", [batch])
+                batch = []
+    if batch:
+        yield batch_path, watch("batches", [batch])
 
 
 @functools.lru_cache(maxsize=None)
@@ -152,27 +211,18 @@ class FileInFrames(io.RawIOBase):
         return size
 
 
-def read_streams(source: BinaryIO) -> Iterator[tuple[str, io.BufferedReader[Any]]]:
-    """Yields each file as a stream, which the caller must read to its end."""
-    if FRAMES not in ("bytes", "parts"):
-        raise InputError("this worker is too old for --format csv and for map_file; upgrade all workers")
+def read_files(source: BinaryIO, _: dict[str, Any]) -> Portions:
+    """Yields each file as one record, which can seek: Parquet and zip files are read from their end."""
     frames = read_frames(source)
     for path, first in frames:
-        yield path, io.BufferedReader(FileInFrames(first, frames), BUFFER_BYTES)
-
-
-def read_files(source: BinaryIO) -> Portions:
-    """Yields each file as one record, which can seek: Parquet and zip files are read from their end."""
-    for path, stream in read_streams(source):
+        stream = io.BufferedReader(FileInFrames(first, frames), BUFFER_BYTES)
         data = stream.read(MAX_FILE_IN_MEMORY)
         if len(data) < MAX_FILE_IN_MEMORY:
             content = io.BytesIO(data)
             gauges["position"] = content.tell
             yield path, watch("files", [content])
             continue
-        name = os.path.join(WORKING_DIRECTORY, f".quorate-input-{os.getpid()}")
-        with open(name, "w+b") as copy:
-            os.unlink(name)
+        with unnamed_file() as copy:
             while data:
                 copy.write(data)
                 data = stream.read(BUFFER_BYTES)
@@ -182,3 +232,11 @@ def read_files(source: BinaryIO) -> Portions:
             # Without a name, libraries do not try to open it again.
             with open(os.dup(copy.fileno()), "rb") as file:
                 yield path, watch("files", [file])
+
+
+def reader(settings: dict[str, Any]) -> Callable[[BinaryIO, dict[str, Any]], Portions]:
+    if settings["format"] == "csv":
+        from .rows import read_rows
+
+        return read_rows
+    return {"lines": read_lines, "jsonl": read_json_lines, "file": read_files}[settings["format"]]

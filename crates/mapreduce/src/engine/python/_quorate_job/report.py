@@ -1,4 +1,4 @@
-"""Tells the worker of progress, warnings and failures."""
+"""Tells the worker of progress, counters and failures."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ import time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
-    from typing import Any, NoReturn
+    from typing import Any, BinaryIO, NoReturn
 
 PROGRESS_INTERVAL_S = 0.5
 # An error shows this many characters of a line or key, because only the end of standard error is kept.
 SHOWN_CHARACTERS = 300
-# Warnings are counters, of which a job has a limited number. This is the limit for each kind in a task.
-MAX_WARNINGS = 10
 STANDARD_PATH = list(sys.path)
 WORKING_DIRECTORY = os.getcwd()
 # The functions may get the terminal as their standard error.
@@ -27,8 +25,6 @@ WORKER = os.dup(2)
 watched: dict[str, Iterator[Any]] = {}
 # The functions whose results change when the task advances.
 gauges: dict[str, Callable[[], object]] = {}
-# The problems that were reported, by their remedy.
-warned: dict[str, set[str]] = {}
 
 
 class InputError(Exception):
@@ -44,15 +40,12 @@ def count(name: str, amount: int, group: str = "task") -> None:
     tell(f"reporter:counter:{group},{name},{amount}")
 
 
-def warn(problem: str, remedy: str, amount: int = 1) -> None:
-    """Adds a warning to the job, which shows equal ones once. Only 119 bytes of each text are kept.
-
-    After a problem that ends with a colon, the job shows the sum of the amounts of all tasks.
-    """
-    problems = warned.setdefault(remedy, set())
-    if problem not in problems and len(problems) < MAX_WARNINGS:
-        problems.add(problem)
-        count(remedy, amount, "warning: " + " ".join(problem.replace(",", " ").split()))
+def unnamed_file() -> BinaryIO:
+    """Returns a temporary file on the worker's disk."""
+    name = os.path.join(WORKING_DIRECTORY, f".quorate-{os.getpid()}")
+    file = open(name, "w+b")  # noqa: SIM115
+    os.unlink(name)
+    return file
 
 
 def is_file_of_job(path: str | None) -> bool:
@@ -86,17 +79,19 @@ def fail(error: BaseException, place: str) -> NoReturn:
         lines.append("each task has a directory of its own; ship the file with --file, or use an absolute path\n")
     elif type(error).__name__ in ("BdbQuit", "SystemExit") and "pdb" in sys.modules and not sys.stdin.isatty():
         lines.append("a debugger needs the terminal; run the job with --inline\n")
-    elif isinstance(error, (TypeError, AttributeError)) and "ValuesIterator" in lines[-1]:
-        lines.append("the values of a key are an iterator; begin with `values = list(values)`\n")
+    elif isinstance(error, (TypeError, AttributeError)) and any(it in lines[-1] for it in ("Values'", "Values is")):
+        lines.append("the values of a key are not a list; begin with `values = list(values)`\n")
+    elif lines[-1].startswith("AttributeError: 'str' object has no attribute 'input'"):
+        lines.append("this input has no name; give it one with --input NAME=PATH\n")
+    elif lines[-1].startswith("ValueError: could not convert string to float") and "," in lines[-1]:
+        lines.append('the number has a comma; if that is its decimal mark, convert `text.replace(",", ".")`\n')
     elif type(error).__name__ == "PicklingError":
         lines.append("values travel between processes as pickles; convert this one to a tuple or a dict\n")
     elif lines[-1].startswith("TypeError: keys must be str"):
         lines.append("a dict is written as JSON; convert its keys with str()\n")
-    elif frames is None and isinstance(error, (TypeError, ValueError)) and "; convert" not in lines[-1]:
+    elif frames is None and isinstance(error, (TypeError, ValueError)) and "; " not in lines[-1]:
         lines.append("each function takes two arguments, and yields pairs: `yield key, value`\n")
-    # A failed attempt has no counters, but a warning often names the cause of the failure.
-    earlier = [f"warning: {min(problems)}; {remedy}\n" for remedy, problems in warned.items()]
-    stop("".join(earlier + lines) + place)
+    stop("".join(lines) + place)
 
 
 def start_reporting_progress() -> None:

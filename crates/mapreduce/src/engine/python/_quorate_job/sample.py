@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import glob
 import io
 import json
 import marshal
 import os
 import shutil
 
-from .inputs import BUFFER_BYTES, MAX_FILE_IN_MEMORY
-from .report import InputError
+from .inputs import BUFFER_BYTES, MAX_FILE_IN_MEMORY, path_of
+from .report import InputError, stop
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,7 +36,8 @@ def read_inputs(directory: str) -> tuple[list[dict[str, Any]], dict[str, dict[st
 class FileSample:
     """The first records of a file."""
 
-    def __init__(self, limits: dict[str, Any]) -> None:
+    def __init__(self, path: str, limits: dict[str, Any]) -> None:
+        self.source = f"{path}\0{getattr(path, 'input', '')}".encode()
         self.limits = limits
         self.records: list[Any] = []
         self.size = 0
@@ -58,23 +58,22 @@ class FileSample:
     def store(self) -> None:
         # Unlike pickle, marshal writes all that the parser of JSON can nest.
         with open(self.limits["place"], "wb") as file:
-            marshal.dump((self.records, self.is_cut), file)
+            marshal.dump((self.source, self.records, self.is_cut), file)
 
 
 def store_samples(read: Callable[[BinaryIO], Portions], descriptor: int, directory: str) -> None:
-    """Stores the samples of the files of this task, and the error of one that is malformed."""
+    """Stores the samples of the files of this task."""
     _, files = read_inputs(directory)
     samples: dict[str, FileSample] = {}
     try:
         with open(descriptor, "rb", BUFFER_BYTES, closefd=False) as source:
             for path, portion in read(source):
-                sample = samples.setdefault(path, FileSample(files[path]))
+                sample = samples.setdefault(path, FileSample(path, files[path]))
                 sample.add(portion)
                 if sample.is_cut and sample.limits["ends_task"]:
                     break
     except InputError as error:
-        with open(f"{directory}/{os.environ['mapreduce_task_id']}.error", "wb") as file:
-            marshal.dump(str(error), file)
+        stop(str(error))
     for sample in samples.values():
         sample.store()
 
@@ -89,7 +88,10 @@ class Sample:
 
     def __init__(self, directory: str) -> None:
         inputs, files = read_inputs(directory)
-        self.errors: list[str] = [load(path) for path in sorted(glob.glob(f"{glob.escape(directory)}/*.error"))]
+        self.error = None
+        if os.path.exists(f"{directory}/error"):
+            with open(f"{directory}/error", encoding="utf-8") as error:
+                self.error = error.read()
         self.names: list[str] = [one["name"] for one in inputs]
         self.records: list[Record] = []
         # For each record, the number of its input.
@@ -103,7 +105,8 @@ class Sample:
 
     def add_file(self, number: int, path: str, place: str) -> None:
         # The reader does not mention a file without lines.
-        records, is_cut = load(place) if os.path.exists(place) else ([], False)
+        source, records, is_cut = load(place) if os.path.exists(place) else (b"", [], False)
+        path = path_of(source) or path
         if os.path.exists(place + ".file"):
             records = [self.whole_file(place + ".file")]
         self.records += [(path, record) for record in records]

@@ -12,13 +12,14 @@ import shutil
 import sys
 import time
 
-from .batches import MAX_BYTES, BatchWriter, decode_lines
 from .files import FileWatch
 from .functions import checked, load
+from .keys import describe, restore
+from .mapping import check_pair, fail_at_record, run_map
 from .output import json_line, text_line
-from .pairs import EXACT, decode_key, decode_value, encode_key, encode_value
-from .report import WORKER, WORKING_DIRECTORY, fail, shown, stop, tell
-from .tasks import check_pair, fail_at_record, find_map, run_map, run_map_only, run_reduce
+from .report import WORKER, WORKING_DIRECTORY, fail, shown, stop, unnamed_file
+from .tasks import find_map, run_map_only, run_reduce, shuffle
+from .values import ENDLESS, SPARE_PASSES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,20 +27,18 @@ if TYPE_CHECKING:
     from typing import Any, BinaryIO
 
     from .sample import Sample
+    from .tasks import Group
 
     # The lines of the output for the text of each key. Without reducers, those for the number of each record.
     Output = dict[Any, list[str]]
-    # For equal keys, the text of the first one, and all values.
-    Groups = dict[str, tuple[str, list[Any]]]
+    # For the text of equal keys, the first key and all values.
+    Groups = dict[str, tuple[Any, list[Any]]]
 
 TASKS = 3
 # The plain loop shortens the sample to about this many pairs. No call of map gives more, either.
 MAX_PAIRS = 300_000
 # It also shortens the sample to this time in map, and leaves out further keys when reduce has taken as long.
 MAX_SECONDS = 10
-# The passes over a list, beyond one for each value, after which a loop counts as endless.
-SPARE_PASSES = 100
-WARNING = "reporter:counter:warning: "
 
 
 class TrialError(Exception):
@@ -52,8 +51,11 @@ class ValuesList(list):  # type: ignore[type-arg]
     def __init__(self, values: list[Any]) -> None:
         super().__init__(values)
         self.passes_left = len(values) + SPARE_PASSES
+        self.last_pass: Iterator[Any] | None = None
 
     def __next__(self) -> Any:
+        if self.last_pass:
+            return next(self.last_pass)
         if not self:
             raise StopIteration
         return self.pop(0)
@@ -61,26 +63,12 @@ class ValuesList(list):  # type: ignore[type-arg]
     def __iter__(self) -> Iterator[Any]:
         self.passes_left -= 1
         if self.passes_left < 0:
-            raise RuntimeError(
-                "reduce starts over with the values again and again, but they can be read once; begin with"
-                " `values = list(values)`, or to read them in batches, with `values = iter(values)`"
-            )
-        return super().__iter__()
+            raise RuntimeError(ENDLESS)
+        self.last_pass = super().__iter__()
+        return self.last_pass
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self[:],)
-
-
-def group_of(text: str) -> str:
-    """Returns the same for the texts of equal keys, such as 1 and 1.0."""
-    return text.partition(EXACT)[0]
-
-
-def unnamed_file() -> BinaryIO:
-    name = os.path.join(WORKING_DIRECTORY, f".quorate-check-{os.getpid()}")
-    file = open(name, "w+b")  # noqa: SIM115
-    os.unlink(name)
-    return file
 
 
 def remove_all_but(names: list[str]) -> None:
@@ -106,7 +94,7 @@ class Functions:
 
     def __init__(self, file: str, settings: dict[str, Any]) -> None:
         names = load(file)
-        self.whole_map = find_map(file, names, settings["format"] == "file")
+        self.whole_map, self.takes_batches = find_map(file, names, settings["format"] == "file")
         if settings["reducers"] != 0 and not callable(names.get("reduce")):
             stop(f"{file} has no function reduce(key, values); add it, or run the job with --reducers 0")
         self.reduce = checked("reduce", names.get("reduce"))  # type: ignore[arg-type]
@@ -116,7 +104,7 @@ class Functions:
         if isinstance(record, io.IOBase):
             # The processes share the position of a file on the disk.
             record.seek(0)
-        return itertools.islice(self.whole_map(path, record), MAX_PAIRS)
+        return itertools.islice(self.whole_map(path, [record] if self.takes_batches else record), MAX_PAIRS)
 
 
 class Trials:
@@ -135,9 +123,10 @@ class Trials:
         self.joins_inputs = False
         # The keys at which reduce fails in the plain loop.
         self.failed_keys: set[str] = set()
+        self.shown_keys: dict[str, str] = {}
 
-    def in_process(self, work: Callable[..., Any], *arguments: Any, is_task: bool = True) -> Any:
-        """Calls `work` in a new process that imports the job. Passes on the warnings of a task."""
+    def in_process(self, work: Callable[..., Any], *arguments: Any) -> Any:
+        """Calls `work` in a new process that imports the job."""
         shipped = os.listdir(WORKING_DIRECTORY)
         with unnamed_file() as result, unnamed_file() as messages:
             child = os.fork()
@@ -153,13 +142,10 @@ class Trials:
             remove_all_but(shipped)
             messages.seek(0)
             lines = messages.read().decode(errors="replace").split("\n")
-            for line in lines:
-                if is_task and line.startswith(WARNING):
-                    tell(line)
             result.seek(0)
             data = result.read()
         if status or not data:
-            error_text = "\n".join(line for line in lines if line and not line.startswith(("reporter:", "warning: ")))
+            error_text = "\n".join(line for line in lines if line and not line.startswith("reporter:"))
             raise TrialError(error_text or "the process has ended before the functions had returned")
         return pickle.loads(data)
 
@@ -171,16 +157,16 @@ class Trials:
         sys.argv = [self.file]
         files = FileWatch(self.settings["caller"], self.settings["job_path"])
         outcome = work(Functions(self.file, self.settings), *arguments)
-        files.warn_of_written_files()
+        files.check_written_files()
         pickle.dump(outcome, result)
         result.flush()
 
     def first_plain_loop(self) -> Output:
         """Returns the output of one process with lists, without the keys at which reduce fails. Shortens the sample to
         what that has had room and time for."""
-        output, used, found = self.in_process(self.first_loop, is_task=False)
+        output, used, found = self.in_process(self.first_loop)
         self.sample.keep(used)
-        self.pairs, self.has_combiner, self.last_key, self.joins_inputs, self.failed_keys = found
+        self.pairs, self.has_combiner, self.last_key, self.joins_inputs, self.failed_keys, self.shown_keys = found
         return dict(output)
 
     def first_loop(self, functions: Functions) -> tuple[Output, list[int], tuple[Any, ...]]:
@@ -196,11 +182,12 @@ class Trials:
                 self.last_key = group
                 break
         has_combiner = functions.combine is not None
-        return output, used, (self.pairs, has_combiner, self.last_key, self.joins_inputs, self.failed_keys)
+        keys = {text: shown(key) for text, (key, _) in groups.items()}
+        return output, used, (self.pairs, has_combiner, self.last_key, self.joins_inputs, self.failed_keys, keys)
 
     def plain_loop(self, left_out: set[str]) -> Output:
         """Repeats the plain loop without some keys, and fails if reduce does."""
-        return dict(self.in_process(self.loop, left_out, is_task=False))
+        return dict(self.in_process(self.loop, left_out))
 
     def loop(self, functions: Functions, left_out: set[str]) -> Output:
         output, groups, _ = self.map_loop(functions, [math.inf] * len(self.records))
@@ -208,7 +195,7 @@ class Trials:
             try:
                 output[group] = self.reduced(functions, *groups[group])
             except BaseException as error:
-                fail(error, f"in reduce, at the key {shown(decode_key(groups[group][0]))}")
+                fail(error, f"in reduce, at the key {shown(groups[group][0])}")
         return output
 
     def map_loop(self, functions: Functions, allowances: list[float]) -> tuple[Output, Groups, list[int]]:
@@ -230,10 +217,9 @@ class Trials:
                     if self.has_reducers:
                         check_pair(item)
                         key, value = item
-                        text = encode_key(key)
-                        group = group_of(text)
+                        group, key = describe(key)
                         # A job may rely on the copy that a task makes at the `yield`.
-                        groups.setdefault(group, (text, []))[1].append(decode_value(encode_value(value)))
+                        groups.setdefault(group, (restore(group, key), []))[1].append(pickle.loads(pickle.dumps(value)))
                         self.joins_inputs |= first_inputs.setdefault(group, inputs[number]) != inputs[number]
                     else:
                         output.setdefault(len(used), []).extend(self.line_of(item).split("\n"))
@@ -245,8 +231,8 @@ class Trials:
             spent = max(self.pairs / MAX_PAIRS, (time.monotonic() - began) / MAX_SECONDS)
         return output, groups, used
 
-    def reduced(self, functions: Functions, text: str, values: list[Any]) -> list[str]:
-        items = functions.reduce(decode_key(text), ValuesList(values))
+    def reduced(self, functions: Functions, key: Any, values: list[Any]) -> list[str]:
+        items = functions.reduce(key, ValuesList(values))
         return [line for item in items for line in self.line_of(item).split("\n")]
 
     def in_order(self, keys: Iterable[str]) -> list[str]:
@@ -261,12 +247,11 @@ class Trials:
         settings = self.settings
         numbers = range(len(self.records))
         files = [list(same) for _, same in itertools.groupby(numbers, lambda number: self.records[number][0])]
-        is_whole = settings["whole_files"] or (settings["format"] == "csv" and not settings["split_csv"])
         has_header = settings["header"] and settings["format"] == "lines"
         # Each unit has the header that a task needs with it, and its records.
         units: list[tuple[list[int], list[int]]] = []
         for file in files:
-            if is_whole or len(file) == 1:
+            if settings["whole_files"] or len(file) == 1:
                 units.append(([], file))
             else:
                 header = file[:1] if has_header else []
@@ -282,44 +267,44 @@ class Trials:
         # The values reach reduce in the order of the input.
         mapped.sort(key=lambda item: item[0])
         if self.has_reducers:
-            return self.reduce([line for _, lines in mapped for line in lines])
+            return self.reduce([item for _, items in mapped for item in items])
         output: Output = {}
         for number, lines in mapped:
             output.setdefault(number, []).extend(lines)
         return output
 
-    def map_task(self, functions: Functions, share: list[int]) -> list[tuple[int, list[str]]]:
+    def map_task(self, functions: Functions, share: list[int]) -> list[tuple[int, list[Any]]]:
+        """Returns the groups of each record, or its lines in a job without reducers."""
         mapped = []
         for number in share:
             path, record = self.records[number]
             portions = iter([(path, [record])])
-            lines = io.StringIO()
+            items: list[Any] = []
             if self.has_reducers:
-                run_map(functions.map, None, portions, BatchWriter(lines, MAX_BYTES))
+                run_map(functions.map, None, portions, items.extend)
             else:
+                lines = io.StringIO()
                 run_map_only(functions.map, portions, self.line_of, lines)
-            mapped.append((number, lines.getvalue().split("\n")[:-1]))
+                items = lines.getvalue().split("\n")[:-1]
+            mapped.append((number, items))
         return mapped
 
     def tasks_with_combiner(self) -> Output:
         return self.reduce(self.in_process(self.combining_task))
 
-    def combining_task(self, functions: Functions) -> list[str]:
+    def combining_task(self, functions: Functions) -> list[Any]:
         """Combines half of the pairs in growing portions, and the rest in one. A combiner that filters would pass only
         large portions, and with equal sizes, an average of averages would be right."""
         pairs = (pair for path, record in self.records for pair in functions.map(path, record))
-        lines = io.StringIO()
+        items: list[Any] = []
         sizes = range(2, math.isqrt(self.pairs) + 2)
         for portion in (itertools.islice(pairs, size) for size in [*sizes, None]):
             portions = iter([(self.records[0][0], [portion])])
-            run_map(lambda _, some: some, functions.combine, portions, BatchWriter(lines, MAX_BYTES))
-        return lines.getvalue().split("\n")[:-1]
+            run_map(lambda _, some: some, functions.combine, portions, items.extend)
+        return items
 
-    def reduce(self, lines: list[str]) -> Output:
-        is_reversed = self.settings["reverse"]
-        groups: dict[str, list[str]] = {}
-        for line in sorted(lines, key=lambda line: line.partition("\t")[0], reverse=is_reversed):
-            groups.setdefault(group_of(line.partition("\t")[0]), []).append(line)
+    def reduce(self, items: list[Any]) -> Output:
+        groups = shuffle(items, self.settings["reverse"])
         keys = self.in_order(groups.keys() - self.failed_keys)
         reducers = 1 if self.settings["reducers"] == 1 else TASKS
         output: Output = {}
@@ -327,10 +312,10 @@ class Trials:
             output.update(self.in_process(self.reduce_task, {key: groups[key] for key in keys[first::reducers]}))
         return output
 
-    def reduce_task(self, functions: Functions, groups: dict[str, list[str]]) -> Output:
+    def reduce_task(self, functions: Functions, groups: dict[str, Group]) -> Output:
         output = {}
-        for group, pairs in groups.items():
+        for text, group in groups.items():
             lines = io.StringIO()
-            run_reduce(functions.reduce, decode_lines("\n".join(pairs)), self.line_of, lines)
-            output[group] = lines.getvalue().split("\n")[:-1]
+            run_reduce(functions.reduce, iter([group]), self.line_of, lines)
+            output[text] = lines.getvalue().split("\n")[:-1]
         return output
