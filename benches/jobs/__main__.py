@@ -181,14 +181,13 @@ def table_job(binary: str, size: int = TABLE_BYTES, cities: int = CITIES) -> lis
 
 
 def table(binary: str) -> Comparison:
-    # This option only turns off the hint at --split-csv.
     command = [*table_job(binary), "--whole-files"]
     return Comparison("README's job / a plain loop", command, [sys.executable, "-c", TABLE_LOOP], 1.3)
 
 
 def split(binary: str) -> Comparison:
-    title = "elapsed time of README's job with --split-csv / a plain loop"
-    command = [*table_job(binary), "--split-csv", "--slots", "2"]
+    title = "elapsed time of README's job in two slots / a plain loop"
+    command = [*table_job(binary), "--slots", "2"]
     return Comparison(title, command, [sys.executable, "-c", TABLE_LOOP], 1, is_elapsed_time=True)
 
 
@@ -245,7 +244,7 @@ def compare(comparison: Comparison, rounds: int) -> bool:
 
 def stays_within_memory(binary: str, cities: int) -> bool:
     shutil.rmtree("out", ignore_errors=True)
-    peak = peak_mib([*table_job(binary, 10 * TABLE_BYTES, cities), "--split-csv", "--slots", "2"])
+    peak = peak_mib([*table_job(binary, 10 * TABLE_BYTES, cities), "--slots", "2"])
     if summarize_output()[0] != cities:
         sys.exit(f"the output does not have {cities} keys")
     print(f"README's job on ten times the input, keys: {cities}: {peak:.0f} MiB, limit {MEMORY_MIB}", flush=True)
