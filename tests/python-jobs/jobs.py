@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -107,7 +107,7 @@ def types_combine(key: Any, values: Iterator[Any]) -> Pairs:
     yield from ((key, value) for value in values)
 
 
-def types_reduce(key: Any, values: Iterator[Any]) -> Pairs:
+def types_reduce(key: Any, values: Sequence[Any]) -> Pairs:
     print("e\tf")
     assert len(values) == len(VALUES) + 1
     assert repr(list(values)) == repr([*VALUES, [0]])
