@@ -90,7 +90,7 @@ def jobs() -> str:
 def python_jobs() -> str:
     titles = {
         "table": ("the README's job on one CSV file of 200 MB", "a plain loop over `csv.DictReader`"),
-        "split": ("the same with `--split-csv`, in elapsed time", "the same loop"),
+        "split": ("the same in two slots, in elapsed time", "the same loop"),
         "loop": ("word count in `job.py` with `combine`, 16 MiB", "a plain loop over a dict of lists"),
         "scripts": ("the same word count", "the same as streaming scripts"),
         "files": ("the same on 500 files of 20 lines", "the same lines in one file"),
