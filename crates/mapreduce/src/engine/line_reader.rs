@@ -15,7 +15,7 @@ use crate::logic::text::Encoding;
 
 /// The size of a read request in bytes.
 const READ_BYTES: usize = 256 << 10;
-/// If a file has a CR but no LF in this many bytes at its start, CR is its line end.
+/// The size of the prefix that decides a file's line ending: CR, if the prefix has a CR but no LF.
 const LINE_END_BYTES: usize = 64 << 10;
 /// For an error, the lines before a range are counted up to this offset.
 const MAX_COUNTED_BYTES: u64 = 256 << 20;

@@ -55,7 +55,7 @@ pub struct JobOptions {
     pub whole_bytes: bool,
     /// With `whole_bytes`, in a job of 0.8.0: large files are CSV, and are divided between their rows.
     pub csv_split: Option<CsvSplit>,
-    /// With `framed_input`: the commands are those of a job in Python.
+    /// Set if the commands run a job in Python. Requires `framed_input`.
     pub python: Option<Python>,
     /// The number of records that all mappers together may skip because they cannot parse them.
     pub max_bad_records: Option<u64>,

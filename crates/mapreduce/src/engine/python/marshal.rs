@@ -61,7 +61,7 @@ pub(super) fn copy(from: &mut impl BufRead, to: &mut Vec<u8>, max_bytes: usize) 
             INT => {}
             // The other half of a float.
             b'g' => append(to, 4)?,
-            // A large int has digits of two bytes. Its sign is that of their number.
+            // A large int has digits of two bytes. The count of digits carries the int's sign.
             b'l' => append(to, 2 * number)?,
             BYTES | STRING => append(to, number)?,
             TUPLE => missing += number,

@@ -16,7 +16,7 @@ pub(crate) struct Fields {
 /// The columns of a table.
 pub(super) struct Columns {
     usual: Rc<Fields>,
-    /// Those of the last record that had further cells.
+    /// The columns of the last record that was longer than usual.
     extended: Rc<Fields>,
     /// The columns without a name that are blank in the sample. A record has them only if it has text there.
     spare: Vec<usize>,

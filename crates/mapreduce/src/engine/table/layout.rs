@@ -9,7 +9,7 @@ use super::separator;
 use crate::engine::output::is_part;
 use crate::logic::python::{Quoting, TableRules};
 
-/// An error shows this many characters of a row.
+/// The maximum number of characters of a row in an error.
 const SHOWN_CHARACTERS: usize = 200;
 
 /// Why a row or a whole file cannot be read.

@@ -13,7 +13,7 @@ use crate::logic::split::{Compression, FileRange, InputFile};
 
 /// A smaller file is only divided on request, because a task reads it in about a second.
 const MIN_DIVIDED_BYTES: u64 = 8 << 20;
-/// The planner checks the layout of this many files that it does not divide, so that a job fails at its start.
+/// The maximum number of undivided files whose layout the planner checks, so that a job fails at its start.
 const CHECKED_FILES: usize = 1000;
 
 /// Returns the ranges that the mappers read, and the rules with the parts of the divided files.

@@ -104,9 +104,9 @@ pub(crate) struct Parser {
 }
 
 struct OpenCell {
-    /// Its start in the text of the row.
+    /// The start of the cell in the text of the row.
     start: usize,
-    /// Its length in the file so far.
+    /// The bytes of the file that the cell has taken so far.
     written_bytes: usize,
     is_quoted: bool,
 }
